@@ -170,6 +170,11 @@ class Backend(Protocol):
         return CallOptions(self.call_timeout_s)
 
     @property
+    def generation(self) -> int:
+        """How often the store was found to be restored or replaced. Revisions are comparable only within a generation."""
+        return 0
+
+    @property
     def call_timeout_s(self) -> float | None:
         """The `timeout_s` of its options, for calls that make several requests."""
         return None
@@ -271,6 +276,10 @@ class View(Backend):
     @property
     def call_options(self) -> CallOptions:
         return self.inner.call_options
+
+    @property
+    def generation(self) -> int:
+        return self.inner.generation
 
     @property
     def call_timeout_s(self) -> float | None:

@@ -263,6 +263,13 @@ def reads_only(op: Op) -> bool:
     return isinstance(op, Get)
 
 
+def is_linearizable(op: Op) -> bool:
+    """Whether the operation is certain to see the latest state. One such operation suffices for its whole transaction."""
+    if isinstance(op, Txn):
+        return any(map(is_linearizable, (*op.success, *op.failure)))
+    return not (isinstance(op, Get) and (op.serializable or op.revision))
+
+
 def fresh(get: Get) -> Get:
     """The same read, but its response has the store's current revision, also through a leasing client.
 

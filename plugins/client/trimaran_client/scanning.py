@@ -14,7 +14,7 @@ from trimaran.api.errors import ApiError, StatusCode
 from trimaran.api.keyrange import KeyRange
 from trimaran_client.backend import Backend
 from trimaran_client.requests import Get
-from trimaran_client.values import KeyValue, RangePage
+from trimaran_client.values import KeyValue, RangePage, StoreReplaced
 
 #: Pages aim at this size. The first is short, because values may have megabytes.
 PAGE_BYTES: Final = 4 * 1024 * 1024
@@ -82,6 +82,9 @@ class Scan:
         self._end = end
         self._page: deque[KeyValue] = deque()
         self._more = True
+        self._backend = backend
+        #: That of the store from which the first page came.
+        self._generation: int | None = None
 
     def __aiter__(self) -> Scan:
         return self
@@ -99,8 +102,14 @@ class Scan:
         self._page.clear()
         return page
 
+    def _check_store(self) -> None:
+        if self._generation not in (None, self._backend.generation):
+            raise StoreReplaced(0)
+
     async def _read(self) -> None:
         page = await self._reader.read(Get(self._start, self._end, revision=self.revision))
+        self._check_store()
+        self._generation = self._backend.generation
         self.revision = self.revision or page.revision
         self._page.extend(page.kvs)
         self._more = page.more

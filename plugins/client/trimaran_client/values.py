@@ -129,7 +129,16 @@ class WatchCompacted(Compacted):
         super().__init__()
 
     def __reduce__(self) -> tuple[object, ...]:
-        return WatchCompacted, (self.compact_revision,)
+        return type(self), (self.compact_revision,)
+
+
+class StoreReplaced(WatchCompacted):
+    """The store has a new cluster ID, or its revision went back. Discard all earlier revisions, and read the keys again.
+
+    `compact_revision` is a revision of the new store, or 0 if none is known.
+    """
+
+    text = "the store was restored or replaced, so earlier revisions are no longer valid: read the keys again"
 
 
 @dataclass(frozen=True, slots=True)

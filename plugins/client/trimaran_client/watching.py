@@ -25,8 +25,8 @@ class Watch:
     """A watch. It delivers all changes that are made after its block was entered.
 
     Iterate over the watch for single events, or over `batches()`, but not over both. It resumes after a lost connection
-    or a repair. It ends with its block, or with an error: WatchCompacted if events that it needs were compacted, another
-    ApiError if its permission or its embedded node is gone.
+    or a repair. It ends with its block, or with an error: WatchCompacted if events that it needs were compacted, its
+    subclass StoreReplaced after a restore, another ApiError if its permission or its embedded node is gone.
 
     Attributes:
         next_revision: the `start_revision` for a new watch that continues here: all events before this revision were

@@ -11,11 +11,13 @@ Reads:
                         (catching_up.py).
     changes             iterates over every later change, in order, with the previous value.
 
-The copy always changes by whole revisions. If the watch needs history that was compacted, the prefix is read again.
+The copy always changes by whole revisions. If the watch needs history that was compacted, or the store was
+restored or replaced, the prefix is read again.
 `changes` then gives the differences between the old and the new copy: a key that was created and deleted in between is
 missing, and a deletion has the revision of the new read.
 
-Invariants: `revision` never decreases. The copy's keys and values take at most `size_bytes_max` bytes. So do the
+Invariants: `revision` decreases only if the store was replaced.
+The copy's keys and values take at most `size_bytes_max` bytes. So do the
 changes kept for readers, of which there are at most `history`.
 """
 
@@ -36,7 +38,7 @@ from trimaran_client.recipes.follower import Follower
 from trimaran_client.recipes.prefix_feed import PAGE_SIZE, Changes, PrefixContents, PrefixFeed, TooLarge, size_bytes
 from trimaran_client.requests import Get, KeyLike, encode_key
 from trimaran_client.timeouts import one_call
-from trimaran_client.values import Event, EventKind, KeyValue
+from trimaran_client.values import Event, EventKind, KeyValue, StoreReplaced
 
 if TYPE_CHECKING:
     from trimaran_client.client import Client
@@ -152,9 +154,9 @@ class Cache(Follower):
         with one_call(self._client.backend, "the read"):
             page = await self._client.request(Get(encoded, keys_only=True))
             if page.kvs:
-                await self._until(lambda: self._has(encoded, page.kvs[0].mod_revision))
+                await self._catch_up(lambda: self._has(encoded, page.kvs[0].mod_revision))
             else:
-                await self._until(lambda: not self._has_older(encoded, page.revision))
+                await self._catch_up(lambda: not self._has_older(encoded, page.revision))
         return self._kvs.get(encoded)
 
     def _has(self, key: bytes, mod_revision: int) -> bool:
@@ -168,18 +170,21 @@ class Cache(Follower):
         return kv is not None and kv.mod_revision <= revision
 
     async def wait_revision(self, revision: int) -> None:
-        """Wait until the copy has reached `revision`, so that a later peek includes the write at that revision."""
+        """Wait until the copy has reached `revision`, so that a later peek includes the write at that revision.
+
+        Raises StoreReplaced if the store goes back to an earlier revision during the wait.
+        """
         self._check()
-        if self.revision >= revision:
-            await anyio.lowlevel.checkpoint()
-            return
+        await anyio.lowlevel.checkpoint()
         self._wanted.append(revision)
-        self._new_wish = True
+        self._new_wish |= revision > self.revision
         self._changed.send()
         try:
-            await self._until(lambda: self.revision >= revision)
+            await self._catch_up(lambda: self.revision >= revision)
         finally:
             self._wanted.remove(revision)
+        if self.revision < revision:
+            raise StoreReplaced(self.revision)
 
     def changes(self) -> CacheChanges:
         """Iterate over all changes from now on: `async for event in cache.changes():`.
@@ -188,6 +193,11 @@ class Cache(Follower):
         """
         self._lifetime.check()
         return CacheChanges(self)
+
+    async def _catch_up(self, reached: Callable[[], bool]) -> None:
+        """Wait until a copy of the current store has `reached` a state, or a store that replaces it has been read."""
+        goal = self._client.backend.generation, True
+        await self._until(lambda: (self._following.generation, reached()) >= goal)
 
     async def _until(self, reached: Callable[[], bool]) -> None:
         while not reached():
@@ -243,6 +253,7 @@ class Cache(Follower):
             self._apply(update.events)
         elif self._last_revision:
             self._apply(tuple(self._difference(update)))
+            self.revision, self._goal = update.revision, None  # both may belong to a store that was replaced
         else:
             self._kvs = {kv.key: kv for kv in update.kvs}
             self.size_bytes = sum(size_bytes(kv) for kv in update.kvs)

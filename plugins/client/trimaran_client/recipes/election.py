@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING
 
 import anyio
 
-from trimaran.api.errors import Compacted, ElectionNoLeader, ElectionNotLeader
+from trimaran.api.errors import Compacted, ElectionNoLeader, ElectionNotLeader, FutureRev
 from trimaran_client.durations import seconds, whole_seconds
 from trimaran_client.recipes.claim import Claim, enter
 from trimaran_client.recipes.deadline import first_of, responding_within, waiting_for
@@ -248,7 +248,8 @@ class Leaders:
         self._leader: KeyValue | None = None
         #: Everything up to this revision was delivered, or is in `_ready`.
         self._reached = 0
-        self._last_reported = (b"", 0)
+        self._last_reported: KeyValue | None = None
+        self._generation = 0
 
     def __aiter__(self) -> Leaders:
         return self
@@ -257,12 +258,14 @@ class Leaders:
         while not self._ready:
             try:
                 await self._advance()
-            except Compacted:  # the history since the last event is compacted
+            except (Compacted, FutureRev):  # the history since the last event is compacted, or lost in a restore
                 self._look_at = 0
         return self._ready.popleft()
 
     async def _advance(self) -> None:
-        if self._look_at is not None:
+        if self._generation != self._client.backend.generation:  # the store was replaced between two waits
+            await self._read_leader(0)
+        elif self._look_at is not None:
             await self._read_leader(self._look_at)
         elif self._leader is None:
             await self._wait_for_one()
@@ -274,6 +277,8 @@ class Leaders:
         page = await (read_again(self._client, request) if self._reached else self._client.request(request))
         self._look_at = self._leader = None
         self._reached = revision or page.revision
+        if not revision:
+            self._generation = self._client.backend.generation
         if page.kvs:
             self._report(page.kvs[0])
 
@@ -297,6 +302,6 @@ class Leaders:
 
     def _report(self, kv: KeyValue) -> None:
         self._leader = kv
-        if (kv.key, kv.mod_revision) != self._last_reported:
-            self._last_reported = (kv.key, kv.mod_revision)
+        if kv != self._last_reported:
+            self._last_reported = kv
             self._ready.append(Leader.of(kv))

@@ -70,7 +70,8 @@ class OwnedKeys:
         self.revision = max(self.revision, revision)
 
     def begin_session(self, lease_id: int) -> None:
-        self.session = lease_id
+        """Forgets the revision, because the store may have been replaced since the last session."""
+        self.session, self.revision = lease_id, 0
 
     def end_session(self) -> None:
         """Release all keys."""

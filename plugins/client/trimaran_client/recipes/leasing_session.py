@@ -63,6 +63,7 @@ class LeasingSession:
         self._batcher: Batcher[tuple[bytes, int]] = Batcher(lambda item: 2 * len(prefix + item[0]), GIVE_UP_MAX)
         self._wanted = Notifier()
         self._not_before: dict[bytes, float] = {}
+        self._generation = 0
 
     async def open(self) -> None:
         """Returns when there is a session. Raises the ApiError of the first attempt."""
@@ -90,7 +91,7 @@ class LeasingSession:
     def valid(self) -> bool:
         """Whether owned keys may be served locally."""
         lease = self._lease
-        if lease is None or lease.lost:
+        if lease is None or lease.lost or self._generation != self._client.backend.generation:
             return False
         return lease_expiry.now() < lease.ends_at - lease.ttl_s * (1 - _OWNING_PER_TTL)
 
@@ -138,6 +139,9 @@ class LeasingSession:
                 with anyio.CancelScope() as self._scope:
                     async with self._client.watch_prefix(self._prefix) as watch, Tasks(self._scope) as tasks:
                         self._lease, self._failure = lease, None
+                        if self._generation != self._client.backend.generation:
+                            # With its old revision, a deletion could hit another client's leasing key.
+                            self._generation, self._to_give_up = self._client.backend.generation, {}
                         self._owned.begin_session(lease.id)
                         self._changed.send()
                         tasks.start_soon(self._handle_events, watch)

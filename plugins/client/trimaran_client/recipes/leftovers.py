@@ -23,7 +23,7 @@ from trimaran_client.log_relay import log
 from trimaran_client.outage import is_inconclusive, retry_during_outage, until_known
 from trimaran_client.recipes.signal import Notifier
 from trimaran_client.recipes.waiting import read_again, until_put
-from trimaran_client.requests import Delete, Get, Key
+from trimaran_client.requests import Delete, Get, Key, fresh
 from trimaran_client.tasks import Starter
 
 if TYPE_CHECKING:
@@ -109,15 +109,14 @@ class Leftovers:
             del self._watched[key]
 
     async def _keep_clear(self, key: bytes, lease_id: int) -> None:
-        revision = 0
         while True:
             while key in self._claimed:
                 await self._changed.wait()
-            page = await read_again(self._client, Get(key))
+            page = await read_again(self._client, fresh(Get(key)))
             if key not in self._claimed and not self._has_ended:
                 if page.kvs and page.kvs[0].lease == lease_id:
                     await self.delete(key, page.kvs[0].create_revision)
-                revision = await until_put(self._client, key, max(page.revision, revision) + 1)
+                await until_put(self._client, key, page.revision + 1)
             await anyio.lowlevel.checkpoint()
 
 

@@ -38,7 +38,7 @@ class Mirror:
 
     `revision` is the revision of the base; with 0 it is the newest one, known after the first key was read. With a
     given revision, `updates` can be used alone and returns all later changes. Both raise Compacted (WatchCompacted) if
-    their revision is compacted: start over with a new Mirror.
+    their revision is compacted, or the store was replaced: start over with a new Mirror.
     """
 
     def __init__(self, client: Client, prefix: KeyLike, *, revision: int = 0, page_size: int = PAGE_SIZE) -> None:
@@ -61,6 +61,8 @@ class Mirror:
         """All changes after the base. Raises RuntimeError if the revision is not known yet."""
         if not self.revision:
             raise RuntimeError("the mirror has no revision yet: read its base first, or pass one (revision=...)")
+        if self._scan is not None:
+            self._scan._check_store()
         return self._client.watch_prefix(self.prefix, start_revision=self.revision + 1)
 
 

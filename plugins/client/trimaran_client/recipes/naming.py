@@ -118,8 +118,8 @@ def _endpoints(kvs: Sequence[KeyValue]) -> Iterator[tuple[bytes, Endpoint]]:
 class EndpointWatch:
     """Batches of updates, each of one or more whole revisions. The first has all current endpoints, and may be empty.
 
-    If changes were compacted before they were read, a batch has the differences instead. Cancelling a wait loses
-    nothing.
+    If changes were compacted before they were read, or the store was replaced, a batch has the differences instead.
+    Cancelling a wait loses nothing.
 
     Attributes:
         endpoints: the endpoints by key, after the last batch. A view that changes with the next batch.
@@ -151,7 +151,7 @@ class EndpointWatch:
             self._lifetime.check()
             first = not self.revision
             news = await self._following.next()
-            self.revision = max(self.revision, news.revision)
+            self.revision = news.revision if isinstance(news, PrefixContents) else max(self.revision, news.revision)
             updates = tuple(self._replaced(news) if isinstance(news, PrefixContents) else self._changed(news))
             if updates or first:
                 return updates

@@ -26,7 +26,7 @@ from trimaran_client.expiring_rpc import (
     ExpiringResult,
     put_expiring,
 )
-from trimaran_client.requests import Get, Op, Txn, WatchFrom, fresh, reads_only
+from trimaran_client.requests import Get, Op, Txn, WatchFrom, fresh, is_linearizable, reads_only
 from trimaran_client.timeouts import one_call
 from trimaran_client.values import LeaseGrant, LeaseInfo, OpResult, WatchBatch
 
@@ -93,10 +93,12 @@ class NotingView(View):
 
     async def watch(self, request: WatchFrom) -> WatchStream:
         def noted(batch: WatchBatch) -> WatchBatch:
-            self._note_revision(batch.revision)
+            if generation == self.generation:  # otherwise it was buffered before a restore
+                self._note_revision(batch.revision)
             return batch
 
-        return MappedWatch(noted, await self.inner.watch(request))
+        stream, generation = await self.inner.watch(request), self.generation
+        return MappedWatch(noted, stream)
 
     async def lease_time_to_live(self, lease_id: int, *, keys: bool) -> LeaseInfo:
         """Not a raw call, because `inner` may be a namespace."""
@@ -162,7 +164,7 @@ class OrderedBackend(NotingView):
         bound = self.seen.revision
         newest, lease_ends = 0, self.seen.lease_ends
         if lease_ends > self.seen.lease_ends_included:
-            op = _linearizable(op)
+            op = _all_fresh(op)
         for endpoint in self._endpoints_to_ask() if only is None else [only]:
             try:
                 response = await self.inner.do(op, endpoint=endpoint)
@@ -176,11 +178,11 @@ class OrderedBackend(NotingView):
                 continue  # try another endpoint
             if response.revision >= bound:
                 self.seen.note(response.revision)
-                if _reads_latest(op):
+                if is_linearizable(op):
                     self.seen.lease_ends_included = lease_ends
                 return response
             newest = max(newest, response.revision)
-        if newest and _reads_latest(op):
+        if newest and is_linearizable(op):
             self.seen.revision = newest
         raise OrderingViolation(bound, newest)
 
@@ -201,14 +203,7 @@ class _OrderedHold:
         self._seen.lease_ends += revoke
 
 
-def _linearizable(op: Op) -> Op:
+def _all_fresh(op: Op) -> Op:
     if isinstance(op, Txn):
-        return Txn(op.compare, tuple(map(_linearizable, op.success)), tuple(map(_linearizable, op.failure)))
+        return Txn(op.compare, tuple(map(_all_fresh, op.success)), tuple(map(_all_fresh, op.failure)))
     return fresh(op) if isinstance(op, Get) and not op.revision else op
-
-
-def _reads_latest(op: Op) -> bool:
-    """Whether a read is certain to see the latest state. One such read makes its whole transaction linearizable."""
-    if isinstance(op, Txn):
-        return any(map(_reads_latest, (*op.success, *op.failure)))
-    return isinstance(op, Get) and not (op.serializable or op.revision)

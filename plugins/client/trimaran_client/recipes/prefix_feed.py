@@ -1,22 +1,21 @@
-"""Tracks a prefix: first all its keys at one revision, then every change; after a compaction, all keys again.
+"""Tracks a prefix: first all its keys at one revision, then every change; after a compaction or restore, all keys again.
 
 The watch starts at the revision after the read, so no change is missed and none is delivered twice. The recipes decide
 what to do with the result (cache.py, naming.py, mirror.py).
 
-Invariants: the revisions that `next` returns increase; a cancelled `next` loses nothing. Between a PrefixContents and
-the result before it, the individual changes are not known.
+Invariants: the revisions that `next` returns increase, unless the store was replaced; a cancelled `next` loses nothing.
+Between a PrefixContents and the result before it, the individual changes are not known.
 """
 
 from __future__ import annotations
 
-from contextlib import suppress
 from dataclasses import dataclass
 from types import TracebackType
 from typing import TYPE_CHECKING
 
 import anyio
 
-from trimaran.api.errors import ApiError, Compacted, StatusCode, Stopped
+from trimaran.api.errors import ApiError, Compacted, FutureRev, StatusCode
 from trimaran_client.backend import Backend
 from trimaran_client.outage import is_outage, retry_during_outage
 from trimaran_client.requests import KeyLike, encode_key
@@ -82,6 +81,8 @@ class PrefixFeed:
         self._size_bytes_max = size_bytes_max
         self._watch: Watch | None = None
         self._has_begun = False
+        #: That of the store from which the last result came (`Backend.generation`).
+        self.generation = 0
 
     async def __aenter__(self) -> PrefixFeed:
         return self
@@ -101,7 +102,7 @@ class PrefixFeed:
                 if self._watch is None:
                     return await self._begin()
                 batch = await self._watch.next_batch()
-            except Compacted:
+            except (Compacted, FutureRev):  # the latter if the store went back between two pages
                 await self._unwatch()
                 continue
             # A server that is catching up may report a revision whose events it has not all sent yet.
@@ -116,10 +117,10 @@ class PrefixFeed:
             await self._watch.request_progress()
 
     async def _begin(self) -> PrefixContents:
-        snapshot = await self._read()
+        snapshot, generation = await self._read(), self._client.backend.generation
         watch = outlasting(self._client.watch_prefix(self.prefix, start_revision=snapshot.revision + 1))
         await watch.__aenter__()
-        self._watch, self._has_begun = watch, True
+        self._watch, self._has_begun, self.generation = watch, True, generation
         return snapshot
 
     async def _read(self) -> PrefixContents:
@@ -136,7 +137,7 @@ class PrefixFeed:
     async def _unwatch(self) -> None:
         watch, self._watch = self._watch, None
         if watch is not None:
-            with anyio.CancelScope(shield=True), suppress(Stopped):
+            with anyio.CancelScope(shield=True):
                 await watch.__aexit__(None, None, None)
 
 

@@ -235,7 +235,8 @@ class Delivery:
         now = SYSTEM.unix_time()
         waits_s = {job: job.wait_s(now, delay_max_s) for job in soon + late}
         due = sorted(job for job, wait_s in waits_s.items() if not wait_s)
-        return _Front(list(heapq.merge(new, due)), claims.revision, min(waits_s.values(), default=math.inf))
+        revision = min(claims.revision, pages[0].revision)  # the store may have been restored between the reads
+        return _Front(list(heapq.merge(new, due)), revision, min(waits_s.values(), default=math.inf))
 
     async def _until_changed(self, revision: int) -> None:
         """Wait until a job is added or a claim ends."""

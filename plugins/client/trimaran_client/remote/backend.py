@@ -21,7 +21,7 @@ from trimaran_client.remote.renewals import renew_once
 from trimaran_client.remote.reopening import Reopening
 from trimaran_client.remote.watches import RemoteWatch, Watches
 from trimaran_client.renewals import Renewals, RenewedLease
-from trimaran_client.requests import Get, Op, WatchFrom, reads_only
+from trimaran_client.requests import Get, Op, WatchFrom, is_linearizable, reads_only
 from trimaran_client.values import KeyValue, LeaseGrant, OpResult
 
 
@@ -54,6 +54,10 @@ class RemoteBackend(Backend):
     @property
     def call_options(self) -> CallOptions:
         return self.options
+
+    @property
+    def generation(self) -> int:
+        return self._watches.continuity.generation
 
     @property
     def call_timeout_s(self) -> float | None:
@@ -100,7 +104,9 @@ class RemoteBackend(Backend):
     async def get(self, key: bytes) -> KeyValue | None:
         if self._owner.is_ancestor:
             return await (await self._in_child()).get(key)
+        bound = self._watches.continuity.revision
         response = await self.caller.unary(wire.RANGE, wire.get_request(key), self.options)
+        self._watches.continuity.note(wire.header(response), bound)
         return wire.first_key_value(response)
 
     async def put_expiring(self, request: ExpiringPut) -> ExpiringResult:
@@ -111,9 +117,12 @@ class RemoteBackend(Backend):
             return await (await self._in_child()).do(op, endpoint=endpoint)
         path, body = wire.encode(op)
         bytes_max = op.response_bytes_max if isinstance(op, Get) else 0
+        bound = self._watches.continuity.revision if is_linearizable(op) else 0
         response = await self.caller.unary(
             path, body, self.options, read_only=reads_only(op), endpoint=endpoint, response_bytes_max=bytes_max
         )
+        if endpoint is None:  # otherwise it may belong to any cluster
+            self._watches.continuity.note(wire.header(response), bound)
         return wire.decode(op, response)
 
     async def watch(self, request: WatchFrom) -> RemoteWatch:

@@ -17,13 +17,15 @@ import anyio
 from trimaran.api.errors import ApiError
 from trimaran_client.remote.balancer import Subchannel
 from trimaran_client.remote.caller import RemoteCaller
-from trimaran_client.remote.channel import ChannelStream, Metadata
+from trimaran_client.remote.channel import Channel, ChannelStream, Metadata
 from trimaran_client.remote.failures import ConnectionLost, NotSent
 from trimaran_client.remote.retrying import Backoff, RetryVerdict, classify_error
 from trimaran_client.tasks import Tasks
 
 #: The number of consecutive rejections after which no new token is requested.
 _TOKENS_MAX = 4
+#: How long a new stream may be silent before its token is replaced.
+_SILENCE_S = 5.0
 
 
 class StreamHandler(Protocol):
@@ -36,7 +38,7 @@ class StreamHandler(Protocol):
         """A new stream is open, and nothing was sent on it yet."""
         ...
 
-    def on_message(self, message: bytes) -> None:
+    async def on_message(self, message: bytes, channel: Channel) -> None:
         """Raises ApiError if the stream is unusable and a new one should be opened."""
         ...
 
@@ -46,18 +48,15 @@ class StreamHandler(Protocol):
 
 
 class PersistentStream:
-    """Call `start` whenever a stream is wanted; it stops automatically when it is no longer wanted."""
+    """Call `start` whenever a stream is wanted; it stops automatically when it is no longer wanted. It requires a leader."""
 
-    def __init__(
-        self, caller: RemoteCaller, path: str, handler: StreamHandler, *, require_leader: bool, metadata: Metadata = ()
-    ) -> None:
+    def __init__(self, caller: RemoteCaller, path: str, handler: StreamHandler, metadata: Metadata) -> None:
         self.open = False
         #: The token of the current or last stream.
         self.token = ""
         self._caller = caller
         self._path = path
         self._handler = handler
-        self._require_leader = require_leader
         self._metadata = metadata
         self._outgoing: deque[bytes] = deque()
         self._work = anyio.Event()
@@ -118,9 +117,7 @@ class PersistentStream:
     async def _once(self) -> ApiError | None:
         """Open a stream and use it until it ends. Returns the reason; None if it was no longer wanted."""
         try:
-            sub, stream = await self._caller.open(
-                self._path, require_leader=self._require_leader, metadata=self._metadata
-            )
+            sub, stream = await self._caller.open(self._path, require_leader=True, metadata=self._metadata)
         except ApiError as error:
             return error
         failure: ApiError | None = None
@@ -134,7 +131,8 @@ class PersistentStream:
                     tasks.start_soon(self._write, stream, sides)
                     tasks.start_soon(self._move, sub, sides)
                     tasks.start_soon(self._follow_channel, stream, sides)
-                    failure = await self._read(stream)
+                    tasks.start_soon(self._replace_ignored_token, sides)
+                    failure = await self._read(stream, sub.channel)
         finally:
             self.open = False
             stream.close()
@@ -142,12 +140,12 @@ class PersistentStream:
             self._caller.balancer.report(sub, failure)
         return failure
 
-    async def _read(self, stream: ChannelStream) -> ApiError:
+    async def _read(self, stream: ChannelStream, channel: Channel) -> ApiError:
         try:
             while True:
                 message = await stream.receive()
                 self._has_received = True
-                self._handler.on_message(message)
+                await self._handler.on_message(message, channel)
         except anyio.EndOfStream:
             return ConnectionLost(self._path, "the server ended the stream")
         except ApiError as error:
@@ -164,6 +162,13 @@ class PersistentStream:
         except (ApiError, anyio.EndOfStream):
             return  # the reading side gets the error too, and reports it
         sides.cancel()
+
+    async def _replace_ignored_token(self, sides: anyio.CancelScope) -> None:
+        """A restored etcd cluster does not respond until its log has reached the index in an old simple token."""
+        if self.token and self._caller.tokens.has_user:
+            await anyio.sleep(_SILENCE_S)
+            if not self._has_received and await self._renew_token(self.token) is None and not self._has_received:
+                sides.cancel()
 
     async def _follow_channel(self, stream: ChannelStream, sides: anyio.CancelScope) -> None:
         await stream.wait_replaced()

@@ -6,7 +6,8 @@ watch has a megabyte of unread events, it is cancelled on the server, and create
 unread events stay in the store's history, and do not delay the other watches.
 
 Invariants: a watch has no id until the server's `created` response gives it one. Events arrive in order of revision,
-each revision once and complete. Every watch gets the error that ends it.
+each revision once and complete. Every watch gets the error that ends it. No watch keeps its position once the store
+is found to be replaced (continuity.py).
 Source: etcd server/etcdserver/api/v3rpc/watch.go, server/proxy/grpcproxy/watch.go, client/v3/watch.go (behaviour).
 """
 
@@ -22,11 +23,14 @@ from trimaran.api import messages as pb
 from trimaran.api.errors import ApiError
 from trimaran.api.watch_position import POSITIONS_FIELD
 from trimaran_client import wire
+from trimaran_client.outage import RETRY_S
 from trimaran_client.remote.caller import RemoteCaller
+from trimaran_client.remote.channel import Channel
+from trimaran_client.remote.continuity import Continuity
 from trimaran_client.remote.persistent_stream import PersistentStream
-from trimaran_client.remote.retrying import STALE_TOKEN
+from trimaran_client.remote.retrying import STALE_TOKEN, RetryVerdict, classify_error
 from trimaran_client.requests import WatchFrom
-from trimaran_client.values import Event, WatchBatch, WatchCompacted
+from trimaran_client.values import Event, StoreReplaced, WatchBatch, WatchCompacted
 
 _PATH = "/etcdserverpb.Watch/Watch"
 #: The limit for unread events. Above it, the watch is cancelled, and created again later.
@@ -73,6 +77,7 @@ class RemoteWatch:
         self.rejected_once = False
         self._watches = watches
         self._request = wire.watch_request(request)  # here, where the caller gets the error for a wrong value
+        self.key = self._request.create_request.key or b"\0"
         self._request.create_request.fragment = True
         self._batches: deque[tuple[WatchBatch, int]] = deque()
         self._bytes = 0
@@ -115,7 +120,6 @@ class RemoteWatch:
 
     async def close(self) -> None:
         self.end(errors.WatchCanceled())
-        self._watches.forget(self)
 
     async def wait_created(self) -> None:
         while not self.created_revision:
@@ -125,10 +129,6 @@ class RemoteWatch:
             await self._changed.wait()
 
     # -- for the stream
-
-    @property
-    def ended(self) -> bool:
-        return self._error is not None
 
     @property
     def on_stream(self) -> bool:
@@ -184,6 +184,7 @@ class RemoteWatch:
         self._changed.set()
 
     def end(self, error: ApiError) -> None:
+        self._watches.forget(self)
         if self._error is None:
             self._error = error
             self._changed.set()
@@ -197,8 +198,10 @@ class Watches:
 
     def __init__(self, caller: RemoteCaller) -> None:
         self._caller = caller
-        self._tokens = caller.tokens
-        self._stream = PersistentStream(caller, _PATH, self, require_leader=True, metadata=((POSITIONS_FIELD, "true"),))
+        self.continuity = Continuity(self._on_replaced)
+        #: The highest revision seen before the stream was opened; 0 once its member has been checked against that.
+        self._expected_revision = 0
+        self._stream = PersistentStream(caller, _PATH, self, ((POSITIONS_FIELD, "true"),))
         self._all: dict[RemoteWatch, None] = {}
         self._by_id: dict[int, RemoteWatch] = {}
         self._to_begin: deque[PendingCreation] = deque()
@@ -219,6 +222,11 @@ class Watches:
         self._stream.start()
         try:
             await watch.wait_created()
+        except StoreReplaced:
+            await anyio.sleep(
+                RETRY_S
+            )  # with endpoints of two clusters, a recipe would otherwise reload in a tight loop
+            raise
         except BaseException:
             self.forget(watch)
             raise
@@ -279,12 +287,6 @@ class Watches:
             watch.beginning.watch = None
             watch.beginning = None
 
-    def _end(self, watch: RemoteWatch, error: ApiError) -> None:
-        self._all.pop(watch, None)
-        self._detach(watch)
-        watch.end(error)
-        self._stream.look()
-
     # -- for the stream
 
     @property
@@ -292,6 +294,7 @@ class Watches:
         return bool(self._all)
 
     def on_open(self) -> None:
+        self._expected_revision = self.continuity.revision
         self._to_begin.clear()
         self._asked.clear()
         self._in_turn = False
@@ -302,28 +305,47 @@ class Watches:
 
     def on_failed(self, error: ApiError) -> None:
         for watch in list(self._all):
-            self._end(watch, error)
+            watch.end(error)
 
-    def on_message(self, message: bytes) -> None:
+    def _on_replaced(self, error: StoreReplaced) -> None:
+        """A watch that has no position yet simply begins in the new store."""
+        for watch in [watch for watch in self._all if watch.next_revision]:
+            watch.end(error)
+
+    async def on_message(self, message: bytes, channel: Channel) -> None:
         response = pb.WatchResponse.FromString(message)
+        self.continuity.note(response.header)
         if response.created:
+            is_behind = response.header.revision < self._expected_revision
+            if is_behind and not response.canceled and self._asked and (watch := self._asked[0].watch):
+                await self._check_revision(channel, watch.key)
             self._on_created(response)
-        elif response.canceled:
-            watch = self._by_id.get(response.watch_id)
-            if watch is not None:
-                self._on_canceled(watch, response)
-        elif response.compact_revision:
+        elif response.compact_revision and not response.canceled:
             self._on_position(response.watch_id, response.compact_revision)
-        elif response.watch_id == _ALL:
-            for watch in list(self._by_id.values()):
+        elif response.watch_id == _ALL and not response.canceled:
+            for watch in self._by_id.values():
                 if watch.wants_progress:
                     watch.progress(response.header.revision)
-        else:
-            watch = self._by_id.get(response.watch_id)
-            if watch is not None:
+        elif watch := self._by_id.get(response.watch_id):
+            if response.canceled:
+                self._on_canceled(watch, response)
+            else:
                 watch.take(response, len(message))
                 if watch.full:
                     self._take_off_stream(watch)
+
+    async def _check_revision(self, channel: Channel, key: bytes) -> None:
+        """A linearizable read tells a member that lags from a store that went back. The user may read a watched key."""
+        bound, self._expected_revision = self._expected_revision, 0
+        request = pb.RangeRequest(key=key, count_only=True).SerializeToString()
+        metadata = self._caller.metadata(require_leader=True)
+        try:
+            self.continuity.note(wire.header(await channel.unary(wire.RANGE, request, metadata, read_only=True)), bound)
+        except ApiError as error:
+            has_user = self._caller.tokens.has_user
+            # If a policy refuses only the read, the watches continue, and the program's next call makes the check.
+            if classify_error(error, read_only=True, has_user=has_user, persistent=True) is not RetryVerdict.RAISE:
+                raise
 
     def _on_position(self, watch_id: int, revision: int) -> None:
         """See trimaran.api.watch_position."""
@@ -351,13 +373,10 @@ class Watches:
         self._begin_more()
 
     def _on_canceled(self, watch: RemoteWatch, response: pb.WatchResponse) -> None:
-        if watch.id is not None:
-            # After a compaction error, etcd's grpc-proxy keeps the watch, and lets later watches of the same keys wait
-            # with it.
-            self._cancel(watch.id)
+        # After a compaction error, etcd's grpc-proxy keeps the watch, and lets later watches of the same keys wait with it.
+        self._take_off_stream(watch)
         error = wire.watch_error(response)
         if watch.early and isinstance(error, WatchCompacted) and error.compact_revision <= watch.next_revision:
-            self._detach(watch)
             if watch.wants_progress:
                 watch.progress(watch.next_revision - 1)
             self.begin_on_stream(watch)  # only the additional revision is compacted
@@ -367,10 +386,10 @@ class Watches:
         if response.created and isinstance(error, errors.PermissionDenied) and self._token_may_be_expired(watch):
             watch.rejected_once = True
             raise errors.InvalidAuthToken from error
-        self._end(watch, error)
+        watch.end(error)
 
     def _token_may_be_expired(self, watch: RemoteWatch) -> bool:
         """With an expired token, some versions of etcd return PermissionDenied: 3.4.18 to 3.4.21, 3.5.0 to 3.5.5."""
-        tokens = self._tokens
+        tokens = self._caller.tokens
         is_fresh = tokens.current == self._stream.token and tokens.age_s < _TOKEN_FRESH_S
         return tokens.has_user and not watch.rejected_once and not is_fresh

@@ -1,0 +1,31 @@
+"""Notices from the headers of responses that the store behind the endpoints was restored or replaced.
+
+Pure. There are two signs: another cluster ID, and a linearizable response with a lower revision than one that was seen
+before its request was sent. A lagging member gives neither. A store that keeps its ID and has already passed the old
+revision gives neither, too.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from trimaran.api import messages as pb
+from trimaran_client.values import StoreReplaced
+
+
+class Continuity:
+    """`generation` counts the replacements, and `revision` is the highest one seen since the last of them."""
+
+    def __init__(self, on_replaced: Callable[[StoreReplaced], None]) -> None:
+        self.generation = self.revision = self._cluster_id = 0
+        self._on_replaced = on_replaced
+
+    def note(self, header: pb.ResponseHeader, bound: int = 0) -> None:
+        """For a linearizable request, `bound` is `revision` from before it was sent."""
+        if not header.cluster_id:  # etcd's grpc-proxy makes up some headers
+            return
+        # If `revision` is below the bound, a concurrent request has reported this replacement.
+        if self._cluster_id not in (0, header.cluster_id) or header.revision < bound <= self.revision:
+            self.generation, self.revision = self.generation + 1, 0
+            self._on_replaced(StoreReplaced(header.revision))
+        self._cluster_id, self.revision = header.cluster_id, max(self.revision, header.revision)

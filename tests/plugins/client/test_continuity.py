@@ -1,0 +1,188 @@
+"""A client notices that its store was restored or replaced, and does not mistake a lagging member for that."""
+
+from __future__ import annotations
+
+import shutil
+from contextlib import asynccontextmanager
+
+import anyio
+import pytest
+
+import trimaran
+from tests import servers
+from tests.plugins.client.ends import SOON_S
+from trimaran import errors, recipes
+from trimaran.api import messages as pb
+from trimaran.client import TEXT, Permission
+from trimaran_client import wire
+from trimaran_client.remote.channel import Channel
+from trimaran_client.remote.continuity import Continuity
+from trimaran_client.remote.watches import Watches
+
+OLD_REVISION = 20
+#: Whether the cluster ID changes, and the revision of the new store.
+CHANGES = {"lower": (True, 10), "equal": (True, OLD_REVISION), "higher": (True, 30), "same ID": (False, 10)}
+
+
+@pytest.fixture(params=["trimaran", servers.ETCD])
+def server(request):
+    return getattr(servers, request.param)
+
+
+async def fill(url, value, revision, auth):
+    """Both stores get the same keys at the same revisions, so only the values differ."""
+    async with trimaran.connect(url) as client:
+        await client.put("app/flag", value.encode())
+        await client.put("app/service/1", recipes.Endpoint(value).encode())
+        await client.put("app/election/1", value.encode())
+        await client.put("app/barrier" if value == "old" else "app/queue/1", b"job")
+        while (await client.put("filler", b"")).revision < revision:
+            pass
+        if not auth:
+            return
+        await client.auth.role_add("app")
+        await client.auth.role_grant_permission("app", Permission.readwrite("app/", prefix=True))
+        for name in "root", "app":
+            await client.auth.user_add(name, "secret")
+            await client.auth.user_grant_role(name, name)
+        await client.auth.enable()
+
+
+@asynccontextmanager
+async def replaceable(describe, folder, change, *, auth):
+    """A client in a namespace, and a function that puts another store in the place of its own."""
+    has_new_id, revision = CHANGES[change]
+    login = {"user": "app", "password": "secret"} if auth else {}
+    flags = ["--initial-cluster-token", "new"] if has_new_id else []
+    with servers.running(describe(folder / "new", *flags)) as new:
+        await fill(new.url, "new", revision, auth)
+
+    def replace():
+        old.kill()
+        shutil.rmtree(old.directory / "data")
+        shutil.move(new.directory / "data", old.directory / "data")
+        old.start()
+
+    with servers.running(describe(folder / "old")) as old, anyio.fail_after(2 * SOON_S):
+        await fill(old.url, "old", OLD_REVISION, auth)
+        async with trimaran.connect(old.url, **login) as client:
+            yield client.namespace("app/"), replace
+
+
+@pytest.mark.long
+@pytest.mark.anyio
+@pytest.mark.parametrize("change", CHANGES)
+async def test_followers_load_the_new_store(server, tmp_path, change):
+    """The program makes no call, so only the watch stream can notice."""
+    async with (
+        replaceable(server, tmp_path, change, auth=True) as (client, replace),
+        anyio.create_task_group() as waiters,
+    ):
+        waiters.start_soon(recipes.Queue(client, "queue").dequeue)
+        waiters.start_soon(recipes.Barrier(client, "barrier").wait)
+        async with (
+            client.watch("flag") as watch,
+            client.typed(TEXT).live("flag") as live,
+            recipes.Cache(client, "flag") as cache,
+            recipes.EndpointManager(client, "service").resolver() as resolver,
+        ):
+            changes, leaders = cache.changes(), client.election("election").observe()
+            for each in live, resolver, leaders:
+                await anext(each)
+            replace()
+            with pytest.raises(errors.StoreReplaced):
+                await anext(watch)
+            assert await anext(live) == "new"
+            assert (await anext(changes)).kv.value == (await anext(leaders)).value == b"new"
+            assert await anext(resolver) == {b"service/1": recipes.Endpoint("new")}
+            await cache.wait_revision((await client.put("flag", b"newer")).revision)
+            assert (cache.peek("flag").kv.value, await anext(live)) == (b"newer", "newer")
+
+
+@pytest.mark.long
+@pytest.mark.anyio
+@pytest.mark.parametrize("change", ["higher", "same ID"])
+async def test_first_call_after_a_restore_invalidates_the_old_state(server, tmp_path, change):
+    async with (
+        replaceable(server, tmp_path, change, auth=False) as (client, replace),
+        recipes.Cache(client, "flag") as cache,
+        recipes.leasing(client, "_leasing/") as cached,
+        client.lock("lock") as lock,
+    ):
+        mirror = recipes.Mirror(client, "", page_size=1)
+        await anext(base := mirror.base())
+        await cached.get("flag")
+        replace()
+        assert (await cache.get("flag")).value == (await cached.get("flag")).value == b"new"
+        with pytest.raises((errors.StoreReplaced, errors.FutureRev)):
+            await anext(base)
+        with pytest.raises(errors.StoreReplaced):
+            mirror.updates()
+        await lock.wait_lost()
+
+
+@pytest.mark.long
+def test_blocking_watch_survives_a_restart_but_not_a_wipe(server, tmp_path):
+    def wipe():
+        member.kill()
+        shutil.rmtree(tmp_path / "data")
+        member.start()
+
+    with servers.running(server(tmp_path)) as member, trimaran.connect_blocking(member.url) as client:
+        client.put("k", b"")
+        wipe()
+        with client.watch("k") as watch, client.watch("k", start_revision=3) as future:
+            member.kill()
+            member.start()
+            client.get("k")  # unlike a write, it is retried until the client has reconnected
+            assert client.put("k", b"").revision == watch.next(SOON_S).revision
+            assert client.put("k", b"").revision == future.next(SOON_S).revision
+            wipe()
+            with pytest.raises(errors.StoreReplaced):
+                future.next(SOON_S)
+
+
+@pytest.mark.anyio
+@pytest.mark.parametrize("failure", [None, errors.LeaderChanged, errors.PermissionDenied])
+async def test_lagging_member_does_not_end_a_watch(trimaran_url, monkeypatch, failure):
+    on_message, unary, reads = Watches.on_message, Channel.unary, []
+
+    async def lagging(self, message, channel):
+        response = pb.WatchResponse.FromString(message)
+        if response.created:
+            response.header.revision = 1
+        await on_message(self, response.SerializeToString(), channel)
+
+    async def failing_once(self, path, *args, **options):
+        if path == wire.RANGE:
+            reads.append(path)
+            if failure and len(reads) == 1:
+                raise failure
+        return await unary(self, path, *args, **options)
+
+    monkeypatch.setattr(Watches, "on_message", lagging)
+    monkeypatch.setattr(Channel, "unary", failing_once)
+    async with trimaran.connect(trimaran_url) as client:
+        put = await client.put("lagging", b"")
+        async with client.watch("lagging", start_revision=put.revision) as watch, client.watch("lagging"):
+            assert (await anext(watch)).revision == put.revision
+    assert len(reads) == (2 if failure is errors.LeaderChanged else 1)
+
+
+@pytest.mark.parametrize(
+    ("cluster_id", "revision", "bound", "replacements"),
+    [
+        pytest.param(1, 5, 0, 0, id="serializable read"),
+        pytest.param(1, 5, 5, 0, id="overtaken response"),
+        pytest.param(0, 0, 9, 0, id="header of a proxy"),
+        pytest.param(1, 8, 9, 1, id="revision went back"),
+        pytest.param(2, 9, 0, 1, id="new cluster"),
+    ],
+)
+def test_only_a_replacement_is_reported_and_only_once(cluster_id, revision, bound, replacements):
+    reported = []
+    continuity = Continuity(reported.append)
+    continuity.note(pb.ResponseHeader(cluster_id=1, revision=9))
+    for _ in range(2):
+        continuity.note(pb.ResponseHeader(cluster_id=cluster_id, revision=revision), bound)
+    assert continuity.generation == len(reported) == replacements
