@@ -33,22 +33,18 @@ class Watch:
             delivered. 0 until the block is entered, if the watch was started without a revision.
     """
 
-    _stream: WatchStream
-
     def __init__(self, backend: Backend, request: WatchFrom) -> None:
         self._backend = backend
-        self._request = request
+        self._stream = ResumingStream(backend, request, self._waits_out)
         self._lifetime = Lifetime("watch", "client.watch(...)")
-        self._left: list[Event] = []
-        self._reached = 0
+        self._left: list[tuple[Event | None, int]] = []
         self._outlasts_outages = False
         self.next_revision = request.start_revision
 
     async def __aenter__(self) -> Watch:
         with self._lifetime.opening():
-            self._stream = stream = ResumingStream(self._backend, self._request, self._waits_out)
-            await stream.open()
-        self.next_revision = self._request.start_revision or self._stream.created_revision + 1
+            await self._stream.open()
+        self.next_revision = self.next_revision or self._stream.created_revision + 1
         return self
 
     async def __aexit__(
@@ -64,16 +60,11 @@ class Watch:
 
     async def __anext__(self) -> Event:
         self._lifetime.check_owner()
-        while not self._left:
-            batch = await self._entered().receive()
-            self._left = list(reversed(batch.events))
-            self._reached = batch.revision
-            if not batch.events:
-                self.next_revision = max(self.next_revision, batch.revision + 1)
-        event = self._left.pop()
-        # A revision is delivered when its last event is.
-        self.next_revision = self._left[-1].revision if self._left else self._reached + 1
-        return event
+        while True:
+            self._left = self._left or (await self.next_steps())[::-1]
+            event, self.next_revision = self._left.pop()
+            if event is not None:
+                return event
 
     def batches(self) -> Batches:
         """Iterate over batches: all events of one or more revisions. A batch without events only reports progress."""

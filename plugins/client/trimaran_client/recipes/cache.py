@@ -23,7 +23,7 @@ changes kept for readers, of which there are at most `history`.
 
 from __future__ import annotations
 
-from bisect import bisect_left
+from bisect import bisect_left, bisect_right
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
@@ -107,7 +107,8 @@ class Cache(Follower):
         self._history: deque[Event] = deque()
         self._history_max = history
         self._history_bytes = 0
-        self._counted = 0
+        #: The number of changes so far.
+        self.counted = 0
         self._wanted: list[int] = []
         self._new_wish = False
 
@@ -136,12 +137,8 @@ class Cache(Follower):
         wanted = self.prefix if prefix is None else self._checked_key(prefix)
         if self._order is None:
             self._order = sorted(self._kvs)
-        found = []
-        for at in range(bisect_left(self._order, wanted), len(self._order)):
-            if not self._order[at].startswith(wanted):
-                break
-            found.append(self._kvs[self._order[at]])
-        return tuple(found)
+        end = bisect_right(self._order, wanted, key=lambda key: key[: len(wanted)])
+        return tuple([self._kvs[key] for key in self._order[bisect_left(self._order, wanted) : end]])
 
     def __len__(self) -> int:
         self._lifetime.check()
@@ -289,7 +286,7 @@ class Cache(Follower):
             self._keep(Event(event.kind, event.kv, before))
 
     def _keep(self, event: Event) -> None:
-        self._counted += 1
+        self.counted += 1
         self._history.append(event)
         self._history_bytes += _event_bytes(event)
         while len(self._history) > self._history_max or self._history_bytes > self._size_bytes_max:
@@ -297,21 +294,16 @@ class Cache(Follower):
 
     # -- for CacheChanges
 
-    @property
-    def counted(self) -> int:
-        """The number of changes so far."""
-        return self._counted
-
     def change(self, number: int) -> Event:
         """The change with this number, from 0. Raises ChangesLost."""
-        at = number - (self._counted - len(self._history))
+        at = number - (self.counted - len(self._history))
         if at < 0:
             raise ChangesLost(-at)
         return self._history[at]
 
     async def wait_change(self, number: int) -> None:
         """Wait for the change. Raises the error that ended the cache, but only after all earlier changes were read."""
-        await self._until(lambda: number < self._counted or self._lifetime.is_closed)
+        await self._until(lambda: number < self.counted or self._lifetime.is_closed)
 
 
 def _event_bytes(event: Event) -> int:

@@ -44,11 +44,8 @@ class Follower:
                 await update()
         except (ApiError, TooLarge) as error:
             log(_LOG, logging.ERROR, "%s: %s", failure, error)
-            self._fail(error)
-
-    def _fail(self, error: Exception) -> None:
-        self.error = error
-        self._changed.send()
+            self.error = error
+            self._changed.send()
 
     def _check(self) -> None:
         self._lifetime.check()

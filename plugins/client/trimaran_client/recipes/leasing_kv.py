@@ -183,7 +183,7 @@ class LeasingBackend(NotingView):
 
     async def _try_write(self, ops: tuple[Op, ...], spans: tuple[KeyRange, ...]) -> TxnResult:
         """Write if no other client owns a key of the range; otherwise read the leasing keys that prevent it."""
-        guarded = Txn(tuple(self._guards(spans)), ops, tuple(self._leasing_keys(span) for span in spans))
+        guarded = Txn(tuple(self._guards(spans)), ops, tuple(Get(*self._leasing_range(span)) for span in spans))
         write = self._owned.begin_write(spans)
         try:
             result = await self.inner.txn(guarded)
@@ -217,9 +217,6 @@ class LeasingBackend(NotingView):
                 # Another client's key may be older. Not used if no key is expected: if there is none, no lease is
                 # equal.
                 yield leasing.lease == self._session.lease_id
-
-    def _leasing_keys(self, span: KeyRange) -> Get:
-        return Get(*self._leasing_range(span))
 
     def _leasing_range(self, span: KeyRange) -> tuple[bytes, bytes | None]:
         return self._prefix + span.start, self._leasing.end(span.end)

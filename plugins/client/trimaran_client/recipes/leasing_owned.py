@@ -16,10 +16,15 @@ from __future__ import annotations
 from bisect import bisect_left, insort
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
+from operator import eq, gt, lt, ne
 
 from trimaran.api.keyrange import KeyRange
 from trimaran_client.requests import Compare, Delete, Get, Op, Put, Relation, Target, Txn, encode_key
 from trimaran_client.values import KeyValue, OpResult, RangePage, TxnResult
+
+#: The field of a KeyValue for each number of a Target.
+_FIELDS = ("version", "create_revision", "mod_revision", "value", "lease")
+_RELATIONS = {Relation.EQUAL: eq, Relation.NOT_EQUAL: ne, Relation.GREATER: gt, Relation.LESS: lt}
 
 
 @dataclass(slots=True)
@@ -78,9 +83,6 @@ class OwnedKeys:
         self.session = 0
         self._owned.clear()
         self._order.clear()
-
-    def __len__(self) -> int:
-        return len(self._owned)
 
     # -- reads
 
@@ -264,26 +266,7 @@ def _done(op: Op, result: OpResult) -> Iterator[Put | Delete]:
 
 def holds(kv: KeyValue | None, compare: Compare) -> bool:
     """Evaluates as the server does: a key that does not exist has no value, and all its numbers are 0."""
-    operand = compare.operand
-    if isinstance(operand, bytes):
-        return kv is not None and _satisfies(compare.relation, (kv.value > operand) - (kv.value < operand))
-    number = _number(kv, compare.target)
-    return _satisfies(compare.relation, (number > operand) - (number < operand))
-
-
-def _number(kv: KeyValue | None, target: Target) -> int:
-    if kv is None:
-        return 0
-    if target is Target.VERSION:
-        return kv.version
-    if target is Target.CREATE:
-        return kv.create_revision
-    return kv.mod_revision if target is Target.MOD else kv.lease
-
-
-def _satisfies(relation: Relation, order: int) -> bool:
-    if relation is Relation.EQUAL:
-        return order == 0
-    if relation is Relation.NOT_EQUAL:
-        return order != 0
-    return order > 0 if relation is Relation.GREATER else order < 0
+    if kv is None and compare.target is Target.VALUE:
+        return False
+    actual = 0 if kv is None else getattr(kv, _FIELDS[compare.target.value])
+    return bool(_RELATIONS[compare.relation](actual, compare.operand))

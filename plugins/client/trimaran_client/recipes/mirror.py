@@ -138,7 +138,7 @@ class Copy:
     async def __anext__(self) -> CopyProgress:
         self._lifetime.check()
         if not self._taken:
-            await self._take()
+            await (self._take_updates() if self._base is None else self._take_base(self._base))
         write = self._taken[0]
         if write.ops:
             batch, _ = await self._batcher.send_first(write.ops, self._send)
@@ -162,12 +162,6 @@ class Copy:
                     "raise the destination's --max-request-bytes, or the client's limit if that is lower"
                 )
             raise
-
-    async def _take(self) -> None:
-        if self._base is not None:
-            await self._take_base(self._base)
-        else:
-            await self._take_updates()
 
     async def _take_base(self, base: Scan) -> None:
         """The next keys to write. If it is cancelled, the keys already read are used by the next call."""

@@ -158,13 +158,10 @@ class EndpointWatch:
 
     def _replaced(self, news: PrefixContents) -> Iterator[Update]:
         now = dict(_endpoints(news.kvs))
-        for key in [key for key in self._current if key not in now]:
-            del self._current[key]
-            yield Deleted(key)
-        for key, endpoint in now.items():
-            if self._current.get(key) != endpoint:
-                self._current[key] = endpoint
-                yield Added(key, endpoint)
+        yield from (Deleted(key) for key in self._current if key not in now)
+        yield from (Added(key, endpoint) for key, endpoint in now.items() if self._current.get(key) != endpoint)
+        self._current.clear()
+        self._current.update(now)
 
     def _changed(self, news: Changes) -> Iterator[Update]:
         for event in news.events:

@@ -84,7 +84,7 @@ class RemoteWatch:
         self._parts: list[Event] = []
         self._error: ApiError | None = None
         self._changed = anyio.Event()
-        self._reading = False
+        self._reading = anyio.ResourceGuard("receiving from")
 
     # -- for its reader
 
@@ -95,16 +95,7 @@ class RemoteWatch:
         """
         await anyio.lowlevel.checkpoint_if_cancelled()
         while not self._batches:
-            if self._error is not None:
-                raise self._error
-            if self._reading:
-                raise anyio.BusyResourceError("receiving from this watch")
-            self._changed = anyio.Event()
-            self._reading = True
-            try:
-                await self._changed.wait()
-            finally:
-                self._reading = False
+            await self._wait()
         batch, size = self._batches.popleft()
         self._bytes -= size
         if not self.on_stream and self._error is None and self._bytes <= WAITING_BYTES_MAX // 2:
@@ -123,8 +114,12 @@ class RemoteWatch:
 
     async def wait_created(self) -> None:
         while not self.created_revision:
-            if self._error is not None:
-                raise self._error
+            await self._wait()
+
+    async def _wait(self) -> None:
+        if self._error is not None:
+            raise self._error
+        with self._reading:
             self._changed = anyio.Event()
             await self._changed.wait()
 
