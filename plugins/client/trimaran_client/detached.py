@@ -207,8 +207,10 @@ class _Task(Detachment, Generic[T]):
         if not self._calls.overdue:
             now = anyio.current_time()
             with anyio.CancelScope(deadline=min(_grace_end(now), now + limit_s(timeout_s)), shield=True):
-                await event.wait()
-            _note_grace(now)
+                try:
+                    await event.wait()
+                finally:  # asyncio may cancel the task again
+                    _note_grace(now)
         if not event.is_set():
             self._calls.overdue.add(self)
 

@@ -87,7 +87,7 @@ class HeldLease:
             end = partial(clean_up, self._backend, f"revoking lease {self.id:x}", stop, subject=self._asked[1])
             if self._was_lost:  # the server is probably unreachable, and the lease expires there anyway
                 with suppress(ApiError):
-                    await end(timeout_s=GRACE_S)
+                    await end(error=error, timeout_s=GRACE_S)
             else:
                 await end(error=error)
 
