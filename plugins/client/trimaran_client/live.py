@@ -10,7 +10,7 @@ from trimaran_client.log_relay import log
 from trimaran_client.recipes.follower import ValueFollower
 from trimaran_client.recipes.waiting import read_again
 from trimaran_client.requests import Get, fresh
-from trimaran_client.values import EventKind, KeyValue, WatchCompacted
+from trimaran_client.values import EventKind, KeyValue, StoreReplaced, WatchCompacted
 from trimaran_client.watching import outlasting
 
 if TYPE_CHECKING:
@@ -27,10 +27,6 @@ class Live(ValueFollower[V]):
     A missing key has the value `default`. Entering raises the codec's error for an invalid value, and KeyError for a
     missing key without a default. Later, these are logged, and the last valid value stays. A slow loop skips values.
     Any number of loops can run, and each begins with the current value.
-
-    Attributes:
-        error: why `value` is not the stored one, or None. After an ApiError, such as PermissionDenied, there are no
-            more updates, and a loop over the values raises it.
     """
 
     _value: V
@@ -43,12 +39,13 @@ class Live(ValueFollower[V]):
         self._default = default
         #: What was read last, valid or not.
         self._seen: KeyValue | None = None
+        self._generation = client.backend.generation
 
     async def __aenter__(self) -> Live[V]:
         with self._lifetime.opening():
             page = await self._client.request(fresh(Get(self._key)))
             self._seen, self._read_revision = next(iter(page), None), page.revision
-            self._value = self._decoded(self._seen)
+            self._value, self._generation = self._decoded(self._seen), self._client.backend.generation
         self._tasks.start_soon(self._follow, self._watch, f"key {self._key!r} is no longer followed")
         return self
 
@@ -56,6 +53,14 @@ class Live(ValueFollower[V]):
     def value(self) -> V:
         self._lifetime.check()
         return self._value
+
+    @property
+    def error(self) -> Exception | None:
+        """Why `value` is not the stored one, or None. It is StoreReplaced until the key is read again after a restore.
+
+        After any other ApiError, such as PermissionDenied, there are no more updates, and a loop raises it.
+        """
+        return self._error or (None if self._generation == self._client.backend.generation else StoreReplaced(0))
 
     def _current(self) -> V:
         return self.value
@@ -68,16 +73,16 @@ class Live(ValueFollower[V]):
         except WatchCompacted:
             page = await read_again(self._client, fresh(Get(self._key)))
             self._update(next(iter(page), None))
-            self._read_revision = page.revision
+            self._read_revision, self._generation = page.revision, self._client.backend.generation
 
     def _update(self, kv: KeyValue | None) -> None:
         if kv == self._seen:
             return
         self._seen = kv
         try:
-            self._value, self.error = self._decoded(kv), None
+            self._value, self._error = self._decoded(kv), None
         except Exception as error:  # a codec may raise anything. Its message may quote the value, so it is not logged
-            self.error = error
+            self._error = error
             problem = "was deleted" if kv is None else f"has an invalid value ({type(error).__name__})"
             log(_LOG, logging.WARNING, "key %r %s; its last valid value stays in use", self._key, problem)
         else:

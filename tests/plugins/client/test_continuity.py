@@ -92,7 +92,8 @@ async def test_followers_load_the_new_store(server, tmp_path, change):
             replace()
             with pytest.raises(errors.StoreReplaced):
                 await anext(watch)
-            assert await anext(live) == "new"
+            assert isinstance(live.error, errors.StoreReplaced) or live.value == "new"
+            assert (await anext(live), live.error) == ("new", None)
             assert (await anext(changes)).kv.value == (await anext(leaders)).value == b"new"
             assert await anext(resolver) == {b"service/1": recipes.Endpoint("new")}
             await cache.wait_revision((await client.put("flag", b"newer")).revision)

@@ -23,7 +23,7 @@ class Follower:
     """A subclass's `__aenter__` loads the state, and starts `_follow` as a task. `source` is closed after that task."""
 
     def __init__(self, what: str, usage: str, source: AbstractAsyncContextManager[object] | None = None) -> None:
-        self.error: Exception | None = None
+        self._error: Exception | None = None
         self._source = source or nullcontext()
         self._lifetime = Lifetime(what, usage)
         self._tasks = Tasks()
@@ -37,6 +37,11 @@ class Follower:
         finally:
             await self._source.__aexit__(None, None, None)
 
+    @property
+    def error(self) -> Exception | None:
+        """The error that has ended the updates, or None."""
+        return self._error
+
     async def _follow(self, update: Callable[[], Awaitable[None]], failure: str) -> None:
         """Repeat `update`. An error ends the updates, and is logged after the text `failure`."""
         try:
@@ -44,13 +49,13 @@ class Follower:
                 await update()
         except (ApiError, TooLarge) as error:
             log(_LOG, logging.ERROR, "%s: %s", failure, error)
-            self.error = error
+            self._error = error
             self._changed.send()
 
     def _check(self) -> None:
         self._lifetime.check()
-        if self.error is not None:
-            raise self.error
+        if self._error is not None:
+            raise self._error
 
 
 class ValueFollower(Follower, Generic[T]):
@@ -90,8 +95,8 @@ class Values(Generic[T]):
         follower = self._follower
         follower._lifetime.check_owner()
         while follower._lifetime.is_open and self._delivered == follower._version:
-            if isinstance(follower.error, ApiError):
-                raise follower.error
+            if isinstance(follower._error, ApiError):
+                raise follower._error
             await follower._changed.wait()
         if follower._lifetime.is_closed:
             raise StopAsyncIteration
