@@ -159,6 +159,13 @@ def test_client_takes_clocks_and_randomness_from_its_system() -> None:
     assert not [(path, name) for path, name in found if name.split(".")[0] in ("random", "secrets", "time", "uuid")]
 
 
+def test_client_logs_only_through_its_relay() -> None:
+    """Any other logger would run the program's handlers in a blocking client's own thread."""
+    assert [path.name for path in PLUGINS["trimaran_client"].rglob("*.py") if "getLogger" in path.read_text()] == [
+        "log_relay.py"
+    ]
+
+
 def test_only_its_plugin_and_the_simulator_import_raft() -> None:
     """All other code uses the interfaces in trimaran.order, so that another consensus can replace Raft."""
     for path, name in imported(KERNEL) + imported(REPOSITORY / "plugins"):

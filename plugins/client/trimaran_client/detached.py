@@ -29,13 +29,11 @@ import anyio.lowlevel
 
 from trimaran.api.errors import ApiError, Canceled
 from trimaran_client.closed import ClientClosed, running_loop
-from trimaran_client.log_relay import log
+from trimaran_client.log_relay import LOG
 from trimaran_client.tasks import spawn, wait_uninterrupted
 from trimaran_client.timeouts import CLEAN_UP_S, GRACE_S, TIMEOUT_S, TIMER_SLACK_S, CallTimeout, ending_at, limit_s
 
 T = TypeVar("T")
-
-_LOG: Final = logging.getLogger("trimaran.client")
 
 
 class Abandoned(Canceled):
@@ -244,7 +242,7 @@ class _Task(Detachment, Generic[T]):
                     await self._undo(result)
         except Exception as error:
             level = logging.INFO if isinstance(error, ApiError) else logging.ERROR
-            log(_LOG, level, "a call has failed after its caller had left: %r", error)
+            LOG.log(level, "a call has failed after its caller had left: %r", error)
 
     def close(self) -> None:
         del self._calls.running[self]
@@ -256,7 +254,7 @@ class _Task(Detachment, Generic[T]):
         self.responded.set()
         self.ended.set()
         if self._scope.cancelled_caught:
-            log(_LOG, logging.WARNING, "the client closes with an unfinished clean-up")
+            LOG.warning("the client closes with an unfinished clean-up")
 
 
 def _grace_end(began: float) -> float:

@@ -5,7 +5,6 @@ Invariant: the key is only ever written together with its lease. A client that d
 
 from __future__ import annotations
 
-import logging
 from contextlib import suppress
 from functools import partial
 from typing import Final
@@ -20,13 +19,12 @@ from trimaran_client.expiring_rpc import (
     ExpiringPut,
     ExpiringResult,
 )
-from trimaran_client.log_relay import log
+from trimaran_client.log_relay import LOG
 from trimaran_client.requests import Put, creation, encode_key
 from trimaran_client.system import SYSTEM
 from trimaran_client.timeouts import one_call
 from trimaran_client.values import PutResult
 
-_LOG: Final = logging.getLogger("trimaran.client")
 #: How many keys a client remembers.
 _KEYS_MAX: Final = 1024
 
@@ -107,4 +105,4 @@ class LeasedPuts:
             except LeaseNotFound:
                 continue
             except ApiError as error:
-                log(_LOG, logging.INFO, "lease %x could not be revoked, and is left to expire: %s", lease_id, error)
+                LOG.info("lease %x could not be revoked, and is left to expire: %s", lease_id, error)

@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-import logging
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 from trimaran_client.codec import Codec, decoded
-from trimaran_client.log_relay import log
+from trimaran_client.log_relay import LOG
 from trimaran_client.recipes.follower import ValueFollower
 from trimaran_client.recipes.waiting import read_again
 from trimaran_client.requests import Get, fresh
@@ -17,8 +16,6 @@ if TYPE_CHECKING:
     from trimaran_client.client import Client
 
 V = TypeVar("V")
-
-_LOG: Final = logging.getLogger("trimaran.client")
 
 
 class Live(ValueFollower[V]):
@@ -84,7 +81,7 @@ class Live(ValueFollower[V]):
         except Exception as error:  # a codec may raise anything. Its message may quote the value, so it is not logged
             self._error = error
             problem = "was deleted" if kv is None else f"has an invalid value ({type(error).__name__})"
-            log(_LOG, logging.WARNING, "key %r %s; its last valid value stays in use", self._key, problem)
+            LOG.warning("key %r %s; its last valid value stays in use", self._key, problem)
         else:
             self._publish()
 

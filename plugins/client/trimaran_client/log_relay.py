@@ -1,7 +1,8 @@
 """Keeps the program's logging handlers out of a client's own thread.
 
 A handler may call the client, and holds its lock while it waits for the result. If the client's thread ran that handler,
-or waited for that lock, both would hang. So its records are handled in another thread.
+or waited for that lock, both would hang. So its records are handled in another thread. The client logs only through the
+two loggers of this module, whose filter diverts them.
 """
 
 from __future__ import annotations
@@ -10,7 +11,10 @@ import logging
 import threading
 import traceback
 from queue import SimpleQueue
+from typing import Final
 
+LOG: Final = logging.getLogger("trimaran.client")
+NODE_LOG: Final = logging.getLogger("trimaran")
 #: How long closing waits for the handlers, in seconds. One of them may be waiting for the client to close.
 _DRAIN_S = 1.0
 #: Above this many waiting records, new ones are dropped and counted.
@@ -53,9 +57,7 @@ class LogRelay:
             try:
                 logging.getLogger(record.name).handle(record)
                 if (dropped := self._dropped) > reported and self._records.empty():
-                    logging.getLogger("trimaran").warning(
-                        "slow logging handlers: %d records dropped", dropped - reported
-                    )
+                    NODE_LOG.warning("slow logging handlers: %d records dropped", dropped - reported)
                     reported = dropped
             except Exception:  # a faulty handler must not end all logging
                 traceback.print_exc()
@@ -66,20 +68,19 @@ def current_relay() -> LogRelay | None:
     return _current.relay
 
 
-def log(logger: logging.Logger, level: int, message: str, *args: object, relay: LogRelay | None = None) -> None:
-    """`logger.log`, through `relay` or this thread's relay if there is one."""
-    relay = relay or _current.relay
-    if relay is None:
-        logger.log(level, message, *args, stacklevel=2)
-    elif logger.isEnabledFor(level):
-        file, line, function, _ = logger.findCaller(stacklevel=2)
-        relay.put(logger.makeRecord(logger.name, level, file, line, message, args, None, function))
+def _relay_if_needed(record: logging.LogRecord) -> bool:
+    """A thread for which the client's thread waits passes that thread's relay as `extra={"trimaran_relay": ...}`."""
+    if relay := vars(record).pop("trimaran_relay", None) or _current.relay:
+        relay.put(record)
+    return relay is None
 
 
 def _outside_clients(_record: logging.LogRecord) -> bool:
     return _current.relay is None
 
 
+LOG.addFilter(_relay_if_needed)
+NODE_LOG.addFilter(_relay_if_needed)
 # hpack logs every header, tokens included, at the debug level. Relaying that would make a handler that calls the client
 # feed itself, so these records are dropped. Other threads' use of hpack is not affected.
 for _name in ("hpack.hpack", "hpack.table"):

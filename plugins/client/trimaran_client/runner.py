@@ -9,7 +9,6 @@ calls fail immediately.
 from __future__ import annotations
 
 import itertools
-import logging
 import os
 import threading
 import warnings
@@ -28,13 +27,12 @@ from trimaran_client.crossing import Inbox, Outcome, PortalCall
 from trimaran_client.detached import Abandoned
 from trimaran_client.forking import ForkedClient
 from trimaran_client.lifetime import NotOpen
-from trimaran_client.log_relay import LogRelay, log
+from trimaran_client.log_relay import LOG, LogRelay
 from trimaran_client.timeouts import CLEAN_UP_S
 
 C = TypeVar("C")
 T = TypeVar("T")
 
-_LOG: Final = logging.getLogger("trimaran.client")
 #: The runners in this process, which are closed at exit.
 RUNNING: Final[set[Runner[Any]]] = set()
 
@@ -273,7 +271,7 @@ class Runner(Generic[C]):
                     scope.cancel()
                     await call.undo(call.value)
         except Exception as error:
-            log(_LOG, logging.WARNING, "an interrupted call could not be undone: %r", error)
+            LOG.warning("an interrupted call could not be undone: %r", error)
         finally:
             del self._settling[ended]
             ended.set()

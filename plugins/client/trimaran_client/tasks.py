@@ -10,18 +10,16 @@ this is logged, and `close` raises an ExceptionGroup.
 from __future__ import annotations
 
 import asyncio
-import logging
 import sys
 from collections.abc import Callable, Coroutine, Iterable
 from contextvars import Context
 from functools import partial
-from typing import Any, Final, Protocol, Self
+from typing import Any, Protocol, Self
 
 import anyio
 
 from trimaran_client.asyncio_tasks import spawn_unlisted_task
-
-_LOG: Final = logging.getLogger("trimaran.client")
+from trimaran_client.log_relay import LOG
 
 
 class Starter(Protocol):
@@ -106,7 +104,7 @@ class Tasks:
                     scope.cancel()
                 await task()
         except Exception as error:
-            _LOG.exception("a background task of the client has failed")
+            LOG.exception("a background task of the client has failed")
             self._failures.append(error)
             if self._scope is not None:
                 self._scope.cancel()

@@ -12,7 +12,6 @@ threads.
 
 from __future__ import annotations
 
-import logging
 from collections.abc import AsyncIterator, Callable, Coroutine
 from contextlib import AbstractAsyncContextManager
 from datetime import timedelta
@@ -25,6 +24,7 @@ from trimaran_client.blocking.pulling import Pull
 from trimaran_client.blocking.waiting import call_in
 from trimaran_client.closed import ClientClosed
 from trimaran_client.durations import seconds
+from trimaran_client.log_relay import LOG
 from trimaran_client.portal import Portal
 
 A = TypeVar("A", bound=AsyncIterator[Any])
@@ -118,9 +118,6 @@ def is_lost(adapter: Adapter[H]) -> bool:
         return True
 
 
-_LOG = logging.getLogger("trimaran.client")
-
-
 class IteratorAdapter(Generic[T]):
     """Iterate over it, or call `next` with a timeout. Several threads can do so; each item goes to one of them."""
 
@@ -139,7 +136,7 @@ class IteratorAdapter(Generic[T]):
             self._items.put_back(taken)
             if not (isinstance(error, ClientClosed) and self.binding.portal.is_closing):
                 raise
-        _LOG.warning("%s stopped: the client is closed", type(self).__name__)
+        LOG.warning("%s stopped: the client is closed", type(self).__name__)
         raise StopIteration
 
     def next(self, timeout_s: float | timedelta | None = None) -> T:

@@ -62,7 +62,7 @@ class LibraryLog:
     def _log(self, level: int, event: str, values: Mapping[str, Any]) -> None:
         if level >= self._lowest and self._logger.isEnabledFor(level):
             shown = " ".join(f"{name}={value}" for name, value in values.items())
-            log_relay.log(self._logger, level, "%s: %s %s", self._member, event, shown, relay=self._relay)
+            self._logger.log(level, "%s: %s %s", self._member, event, shown, extra={"trimaran_relay": self._relay})
 
     def debug(self, event: str, **values: Any) -> None:
         self._log(logging.DEBUG, event, values)
@@ -85,7 +85,7 @@ def make_config(settings: NodeSettings) -> NodeConfig:
 def _logger(values: Mapping[str, Any]) -> Logger:
     """With `log_outputs` or `log_format`, the log of `trimaran serve`; otherwise the standard library's."""
     if not values["log_outputs"] and not values["log_format"]:
-        return LibraryLog(logging.getLogger("trimaran"), values["name"], values["log_level"])
+        return LibraryLog(log_relay.NODE_LOG, values["name"], values["log_level"])
     import_module("structlog")  # first: the module below would import it without rich, for the whole program
     from trimaran_settings.logs import make_logger
 

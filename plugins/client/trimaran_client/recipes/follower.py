@@ -2,21 +2,18 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, nullcontext
-from typing import Final, Generic, Self, TypeVar
+from typing import Generic, Self, TypeVar
 
 from trimaran.api.errors import ApiError
 from trimaran_client.lifetime import Lifetime
-from trimaran_client.log_relay import log
+from trimaran_client.log_relay import LOG
 from trimaran_client.recipes.prefix_feed import TooLarge
 from trimaran_client.recipes.signal import Notifier
 from trimaran_client.tasks import Tasks
 
 T = TypeVar("T")
-
-_LOG: Final = logging.getLogger("trimaran.client")
 
 
 class Follower:
@@ -48,7 +45,7 @@ class Follower:
             while True:
                 await update()
         except (ApiError, TooLarge) as error:
-            log(_LOG, logging.ERROR, "%s: %s", failure, error)
+            LOG.error("%s: %s", failure, error)
             self._error = error
             self._changed.send()
 

@@ -6,13 +6,13 @@ fails, a claim ends with its lease, and the job is then delivered again.
 
 from __future__ import annotations
 
-import logging
 from functools import partial
 from typing import Final, NamedTuple, cast
 
 from trimaran.api.errors import ApiError
 from trimaran_client.detached import Abandoned
 from trimaran_client.lifetime import NotOpen
+from trimaran_client.log_relay import LOG
 from trimaran_client.outage import is_outage, retry_during_outage
 from trimaran_client.recipes.claim import Claim
 from trimaran_client.recipes.job_keys import QueueKeys, RetryPolicy
@@ -22,7 +22,6 @@ from trimaran_client.system import SYSTEM
 from trimaran_client.timeouts import one_call
 from trimaran_client.values import KeyValue, RangePage
 
-_LOG: Final = logging.getLogger("trimaran.client")
 #: The value of a claim after the acknowledgement. A consumer that has missed the response finds out from this.
 _DONE: Final = b"done"
 
@@ -144,7 +143,7 @@ class Job(Claim):
             if moved := cast(RangePage, result.results[0]).kvs:
                 self._place, self._placed_revision = place, moved[0].mod_revision
                 return True
-        _LOG.warning("job %s could not be moved to %r, and is delivered again: %s", self.id, place, error)
+        LOG.warning("job %s could not be moved to %r, and is delivered again: %s", self.id, place, error)
         self._is_stuck = True
         return True
 
@@ -158,11 +157,11 @@ class Job(Claim):
             park = Put(self.key, place.removeprefix(self._keys.all), self._own_lease)
             if not await client.txn(compare=[self.held, Key(place).exists], success=[park]):
                 return  # it is lost, or was moved after all
-            _LOG.warning("job %s is a dead letter, but could not be moved from %r: %s", self.id, place, refusal)
+            LOG.warning("job %s is a dead letter, but could not be moved from %r: %s", self.id, place, refusal)
         except ApiError as error:
             if not self._is_refusal(error):
                 raise
-            _LOG.warning("job %s could not be made a dead letter, and is skipped: %s", self.id, error)
+            LOG.warning("job %s could not be made a dead letter, and is skipped: %s", self.id, error)
             await self.session.orphan()
         self.left = True
         self.session.forget(self.key)
@@ -180,7 +179,7 @@ class Job(Claim):
         try:
             result = await self._leave(self._move(place, self.held))
         except ApiError as error:
-            _LOG.warning("job %s could not be moved to %r, and waits for its lease to end: %s", self.id, place, error)
+            LOG.warning("job %s could not be moved to %r, and waits for its lease to end: %s", self.id, place, error)
             await self.session.orphan()  # it must not come back in a tight loop
         else:
             if is_dead and result and result.results[0]:
@@ -196,7 +195,7 @@ class Job(Claim):
         return Txn((is_claimed, Key(self._place).mod_revision == self._placed_revision), tuple(ops))
 
     def _log_death(self, attempts: int) -> None:
-        _LOG.warning("job %s is a dead letter under %r after attempt %d", self.id, self._keys.dead, attempts)
+        LOG.warning("job %s is a dead letter under %r after attempt %d", self.id, self._keys.dead, attempts)
 
     def _check_unsettled(self) -> None:
         if self.is_settled:

@@ -10,16 +10,15 @@ while its key is `busy`, so it never takes over a key whose deletion may still b
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Awaitable, Callable, Container
 from functools import partial
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 import anyio
 import anyio.lowlevel
 
 from trimaran.api.errors import ApiError, Stopped
-from trimaran_client.log_relay import log
+from trimaran_client.log_relay import LOG
 from trimaran_client.outage import is_inconclusive, retry_during_outage, until_known
 from trimaran_client.recipes.signal import Notifier
 from trimaran_client.recipes.waiting import read_again, until_put
@@ -30,8 +29,6 @@ if TYPE_CHECKING:
     from trimaran_client.client import Client
 
 T = TypeVar("T")
-
-_LOG: Final = logging.getLogger("trimaran.client")
 
 
 class Leftovers:
@@ -121,4 +118,4 @@ class Leftovers:
 
 
 def _warn(key: bytes, error: ApiError) -> None:
-    log(_LOG, logging.WARNING, "%r cannot be deleted, and may stay until its session ends: %s", key, error)
+    LOG.warning("%r cannot be deleted, and may stay until its session ends: %s", key, error)

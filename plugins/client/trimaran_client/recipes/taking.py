@@ -6,17 +6,16 @@ return, the value goes back: in a plain queue, to the end.
 
 from __future__ import annotations
 
-import logging
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 import anyio
 import anyio.lowlevel
 
 from trimaran.api.errors import ApiError, DeadlineExceeded
 from trimaran_client.detached import check_not_abandoned, clean_up, detached, start_clean_up, undo_if_missed
-from trimaran_client.log_relay import log
+from trimaran_client.log_relay import LOG
 from trimaran_client.outage import RETRY_S, is_inconclusive, until_known
 from trimaran_client.recipes.deadline import responding_within, wait_end
 from trimaran_client.recipes.waiting import read_again, until_put_under
@@ -26,8 +25,6 @@ from trimaran_client.values import KeyValue
 
 if TYPE_CHECKING:
     from trimaran_client.client import Client
-
-_LOG: Final = logging.getLogger("trimaran.client")
 
 
 class QueueEmpty(Exception):
@@ -111,7 +108,7 @@ class QueuedValues:
 
     async def _protect_or_warn(self, kv: KeyValue) -> None:
         if not await self._protect(kv):
-            log(_LOG, logging.WARNING, "%r may have left its queue through a request that got no response", kv.key)
+            LOG.warning("%r may have left its queue through a request that got no response", kv.key)
 
     async def _restore(self, kv: KeyValue) -> None:
         """A put that may have been applied is not repeated, because another consumer may have taken its value since."""
@@ -122,7 +119,7 @@ class QueuedValues:
                     return
             except ApiError as error:
                 if not (error.retry_safe and is_inconclusive(self._client.backend, error)):
-                    log(_LOG, logging.WARNING, "%r was taken from its queue, and may not be back: %s", kv.key, error)
+                    LOG.warning("%r was taken from its queue, and may not be back: %s", kv.key, error)
                     return
                 await anyio.sleep(RETRY_S)
             else:

@@ -10,7 +10,6 @@ waits for an endpoint that does not respond while another is connected.
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Awaitable, Callable, Collection, Iterable
 from dataclasses import dataclass
 
@@ -19,7 +18,7 @@ import anyio
 from trimaran.api import errors
 from trimaran.api import messages as pb
 from trimaran.api.errors import ApiError, StatusCode
-from trimaran_client.log_relay import log
+from trimaran_client.log_relay import LOG
 from trimaran_client.remote.channel import Channel, ChannelSettings
 from trimaran_client.remote.endpoint import ServerEndpoint
 from trimaran_client.remote.failures import NotSent
@@ -33,7 +32,6 @@ _DIAL_FIRST_S = 0.05
 _DIAL_LONGEST_S = 5.0
 _PROBE_FIRST_S = 0.1
 _PROBE_LONGEST_S = 5.0
-_LOG = logging.getLogger("trimaran.client")
 
 
 @dataclass(eq=False)
@@ -203,14 +201,14 @@ class Balancer:
             sub.channel.reconnect(self._probe_interval_s)
 
     def _skip(self, sub: Subchannel, why: str) -> None:
-        log(_LOG, logging.INFO, "%s is skipped: %s", sub.endpoint.url, why)
+        LOG.info("%s is skipped: %s", sub.endpoint.url, why)
         sub.skip_reason = why
         sub.left.set()
         self._note_change()
         self._tasks.start_soon(self._probe, sub)
 
     def _reinstate(self, sub: Subchannel) -> None:
-        log(_LOG, logging.INFO, "%s is back in use", sub.endpoint.url)
+        LOG.info("%s is back in use", sub.endpoint.url)
         sub.skip_reason = ""
         sub.left = anyio.Event()
         self._note_change()

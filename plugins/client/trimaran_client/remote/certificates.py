@@ -2,18 +2,15 @@
 
 from __future__ import annotations
 
-import logging
 import os
 import ssl
 from pathlib import Path
 
-from trimaran_client.log_relay import log
+from trimaran_client.log_relay import LOG
 from trimaran_support.locations import expand_home
 from trimaran_support.tls_files import FilePath, make_context
 
 __all__ = ["CertificateFiles", "FilePath", "client_context"]
-
-_LOG = logging.getLogger("trimaran.client")
 
 
 def client_context(
@@ -69,7 +66,7 @@ class CertificateFiles:
             except ValueError as error:
                 if self._context is None:
                     raise
-                log(_LOG, logging.WARNING, "the previous certificates stay in use: %s", error)
+                LOG.warning("the previous certificates stay in use: %s", error)
             self._contents = contents
         return self._context
 

@@ -15,7 +15,6 @@ Invariant: no client joins a background host that has no other client. Such a ho
 
 from __future__ import annotations
 
-import logging
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -27,7 +26,7 @@ import anyio
 from trimaran.disk.datadir import LOCK, is_open_here
 from trimaran.failures import StartupError
 from trimaran.hooks.storage import StorageError, StorageLockedError
-from trimaran_client.log_relay import log
+from trimaran_client.log_relay import LOG
 from trimaran_client.remote.endpoint import ServerEndpoint, request_socket
 from trimaran_client.remote.failures import DialFailed
 from trimaran_client.remote.retrying import Backoff
@@ -46,7 +45,6 @@ _LAUNCHES_MAX: Final = 3
 #: The pauses between attempts while hosts report errors.
 _RETRY_FIRST_S: Final = 1.0
 _RETRY_LONGEST_S: Final = 15.0
-_LOG: Final = logging.getLogger("trimaran.client")
 
 
 class Attachment:
@@ -84,7 +82,7 @@ class Attachment:
                 if is_open_here(self._run.data_dir):
                     raise obstacle
                 if earlier is None:
-                    log(_LOG, logging.WARNING, "waiting for the store: %s", obstacle)
+                    LOG.warning("waiting for the store: %s", obstacle)
                 await anyio.sleep(_POLL_S)
         raise obstacle or TimeoutError(
             f"{self._run.data_dir} was not ready within {timeout_s:g} s (open_timeout_s): its host may be loading, "
@@ -123,7 +121,7 @@ class Attachment:
                 obstacle = await self._find_host(is_takeover=True)
         except StartupError as error:
             if str(error) != self._failure:
-                log(_LOG, logging.ERROR, "the store has no host: %s", error)
+                LOG.error("the store has no host: %s", error)
             self._failure, self._retry_at = str(error), SYSTEM.monotonic() + self._backoff.next_s()
             obstacle = error
         if obstacle is not None:
@@ -163,7 +161,7 @@ class Attachment:
                 if (launches := launches + 1) > _LAUNCHES_MAX:
                     raise StartupError(f"the host of {run.data_dir} keeps exiting: see {run.log}")
                 if is_takeover:
-                    log(_LOG, logging.WARNING, "the store's host has stopped (see %s); starting another", run.log)
+                    LOG.warning("the store's host has stopped (see %s); starting another", run.log)
                 await launch(self._plan, run, lock)
 
     async def leave(self, timeout_s: float = _EXIT_S) -> None:
@@ -179,7 +177,7 @@ class Attachment:
                 with anyio.CancelScope(shield=True):
                     await anyio.sleep(_POLL_S)
         except (OSError, StoreConflictError) as error:
-            log(_LOG, logging.WARNING, "the host of %s may still be running: %s", run.data_dir, error)
+            LOG.warning("the host of %s may still be running: %s", run.data_dir, error)
 
     def _gone(self) -> StorageError:
         return StorageError(f"{self._run.path} was deleted, moved or replaced while the store was open")

@@ -11,13 +11,12 @@ from typing import Final
 
 import anyio
 
-from trimaran_client.log_relay import log
+from trimaran_client.log_relay import NODE_LOG
 from trimaran_client.shared.run_directory import RunDirectory
 
 _FILE: Final = "notices"
 _EVENTS: Final = ("history_large", "history_dropped", "downgrade_pending")
 _POLL_S: Final = 2.0
-_LOG: Final = logging.getLogger("trimaran")
 
 
 class NoticeWriter(logging.Handler):
@@ -59,5 +58,5 @@ class NoticeReader:
             lines = [f"the host's warnings cannot be read: {error}"]
         for line in lines:
             if line not in self._logged:
-                log(_LOG, logging.WARNING, "%s: %s", self._run.data_dir, line)
+                NODE_LOG.warning("%s: %s", self._run.data_dir, line)
         self._logged = lines

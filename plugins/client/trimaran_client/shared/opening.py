@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import os
 import re
 from collections.abc import Mapping
@@ -13,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Final, Unpack
 
 import trimaran
 from trimaran_client.durations import seconds
+from trimaran_client.log_relay import LOG
 from trimaran_client.loop_clock import keep_loop_running
 from trimaran_client.remote.connecting import RemoteClient, connect
 from trimaran_client.remote.endpoint import parse_endpoint
@@ -30,7 +30,6 @@ OPEN_TIMEOUT_S: Final = 30.0
 _URL: Final = re.compile(r"(https?|unixs?)://", re.IGNORECASE)
 #: A program that passes one of these relies on it, so it is not ignored for a remote cluster.
 _RELIED_ON: Final = re.compile(r"admission|auth.*|observers|audit_log|wrappers|tasks|backup_url|.*_file|client_tls")
-_LOG: Final = logging.getLogger("trimaran.client")
 
 
 def open_store(
@@ -78,7 +77,7 @@ def _check_unused(settings: Mapping[str, Any]) -> None:
             f"{', '.join(names)} cannot apply to a remote cluster: configure its members instead, and pass the "
             "client's own certificates in client_options"
         )
-    _LOG.warning("these settings have no effect on a remote cluster: %s", ", ".join(settings))
+    LOG.warning("these settings have no effect on a remote cluster: %s", ", ".join(settings))
 
 
 class _SharedStore(connect):

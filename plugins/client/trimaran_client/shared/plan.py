@@ -6,7 +6,6 @@ or environment, or the configuration file was edited.
 
 from __future__ import annotations
 
-import logging
 import os
 import pickle
 import sys
@@ -18,12 +17,12 @@ from typing import Any, Final
 
 import trimaran
 from trimaran.disk.datadir import is_used
+from trimaran_client.log_relay import LOG
 from trimaran_client.shared.run_directory import RunDirectory
 from trimaran_client.shared.terms import Terms
 from trimaran_support.locations import expand_home, path_mistake
 
 _CONFIG_SUFFIXES: Final = (".toml", ".yaml", ".yml")
-_LOG: Final = logging.getLogger("trimaran.client")
 
 
 def _working_directory() -> str:
@@ -88,7 +87,7 @@ def _check_directory(keywords: Mapping[str, Any]) -> None:
     if "config_file" not in keywords and os.path.exists(file) and not is_used(file.parent):
         raise trimaran.ConfigError(f"{text} has a member's configuration, but no data: open {file} instead")
     if text.startswith("~/"):
-        _LOG.warning('%s exists in a folder named "~" in the working directory, and is used there: move it', text)
+        LOG.warning('%s exists in a folder named "~" in the working directory, and is used there: move it', text)
 
 
 def _check_relative(file: Path, data_dir: Path) -> None:

@@ -16,7 +16,6 @@ Methods raise OSError.
 from __future__ import annotations
 
 import errno
-import logging
 import os
 import socket
 import stat
@@ -27,7 +26,7 @@ from typing import Final
 
 from trimaran.disk.datadir import check_no_etcd, check_no_failed_restore, is_used, make_dirs
 from trimaran.hooks.storage import StorageError
-from trimaran_client.log_relay import log
+from trimaran_client.log_relay import LOG
 from trimaran_client.remote.endpoint import DIRECTORY_SOCKET
 from trimaran_client.shared.locks import NO_FORK, LockFile, is_locked, local_lock_option
 from trimaran_support.socket_paths import socket_address
@@ -36,7 +35,6 @@ _CLIENT: Final = "client-"
 #: The inode of the file, which a copy of the directory does not have, and a lease ID. Zeros if the slot is free.
 _SLOT: Final = Struct("<Qq")
 _NO_LOCKS: Final = (errno.ENOLCK, errno.ENOSYS, errno.ENOTSUP, errno.EOPNOTSUPP)
-_LOG: Final = logging.getLogger("trimaran.client")
 
 
 class RunDirectory:
@@ -167,7 +165,7 @@ class ClientFile:
         try:
             os.pwrite(self._file.fileno(), slot, offset)
         except OSError as error:
-            log(_LOG, logging.WARNING, "if this process dies, its locks last until their TTL: %s", error)
+            LOG.warning("if this process dies, its locks last until their TTL: %s", error)
             with suppress(OSError):  # then the host cannot write either
                 os.ftruncate(self._file.fileno(), 0)
 

@@ -5,7 +5,6 @@ Only the history shows that a missing key was created and deleted again; a trans
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Iterable
 from typing import Final
 
@@ -13,6 +12,7 @@ import anyio
 
 from trimaran.api.keyrange import KeyRange
 from trimaran_client.backend import Backend
+from trimaran_client.log_relay import LOG
 from trimaran_client.requests import Get, WatchFrom, fresh
 from trimaran_client.undo.history import History
 from trimaran_client.undo.times import HistoryCompacted
@@ -20,7 +20,6 @@ from trimaran_client.values import Event, EventKind, WatchCompacted
 from trimaran_client.watching import Watch
 
 _SILENCE_S: Final = 1.0
-_LOG: Final = logging.getLogger("trimaran.client")
 
 
 async def current_revision(backend: Backend, keys: KeyRange) -> int:
@@ -89,7 +88,7 @@ class Deletions:
 
     def _skip_to(self, oldest_revision: int) -> None:
         if not self.has_gap:
-            _LOG.warning(
+            LOG.warning(
                 "the history after the preview was compacted: deletes before revision %d are unknown", oldest_revision
             )
         self._next, self.has_gap = max(self._next + 1, oldest_revision), True

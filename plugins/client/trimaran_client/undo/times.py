@@ -5,7 +5,6 @@ A time stands for the state at the beginning of its second. Relative times count
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Sequence
 from datetime import UTC, datetime, timedelta
 from typing import Final, TypeAlias
@@ -13,6 +12,7 @@ from typing import Final, TypeAlias
 from trimaran.api import messages as pb
 from trimaran.api.errors import ApiError, Compacted, FutureRev, PermissionDenied, StatusCode, StatusError
 from trimaran_client.backend import Backend
+from trimaran_client.log_relay import LOG
 from trimaran_client.requests import Get, WatchFrom
 from trimaran_client.values import WatchCompacted
 from trimaran_client.watching import Watch
@@ -25,7 +25,6 @@ _PATH: Final = "/trimaran.History/Times"
 _REVISIONS_PER_CALL: Final = 1_000
 #: The members' clocks may differ by this much without a warning.
 _SKEW_S: Final = 5
-_LOG: Final = logging.getLogger("trimaran.client")
 
 
 class TimesUnavailable(ApiError):
@@ -98,7 +97,7 @@ def _second(when: TimeLike, now: int) -> int:
 
 def warn_if_ahead(times: pb.TimesResponse) -> None:
     if times.newest_second > times.now + _SKEW_S:
-        _LOG.warning(
+        LOG.warning(
             "the latest revisions have the time %s, but the member's clock shows %s: a clock is or was wrong, so use revisions",
             format_time(times.newest_second),
             format_time(times.now),

@@ -162,6 +162,29 @@ def test_logging_handler_can_call_a_node_that_logs_meanwhile(tmp_path):
     assert run(program, tmp_path) == ["[b'default: from the node ', b'from the program']"]
 
 
+def test_logging_handler_can_store_a_warning_of_a_recipe(tmp_path):
+    program = """
+        import contextlib, logging, threading, trimaran
+
+        stored = threading.Event()
+
+        class Storing(logging.Handler):
+            def emit(self, record):
+                node.put("log", record.getMessage().encode())
+                stored.set()
+
+        with trimaran.open_node_blocking(storage="memory") as node:
+            logging.getLogger("trimaran.client").addHandler(Storing())
+            jobs = trimaran.recipes.BlockingWorkQueue(node, "jobs", attempts_max=1)
+            jobs.enqueue(b"job")
+            with contextlib.suppress(KeyError), jobs.take():
+                raise KeyError
+            stored.wait()
+            print(b"dead letter" in node.get("log").value)
+    """
+    assert run(program, tmp_path) == ["True"]
+
+
 def test_debug_logging_handler_can_call_a_remote_client(tmp_path, server):
     program = """
         import logging, sys, trimaran
