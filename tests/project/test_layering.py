@@ -23,6 +23,10 @@ LAYERS = ("api", "metrics", "order", "raft", "mvcc", "state", "member", "hooks",
 #: Lines of code in the kernel and its parts, without docstrings, comments and blank lines. A commit may raise the budget
 #: if it says why the code cannot be a plugin. Never meet it by joining lines.
 CODE_LINES_MAX = 29_900
+#: The same for the client.
+CLIENT_CODE_LINES_MAX = 15_421
+#: The packages that have a map in each `__init__.py`.
+MAPPED = (KERNEL / "member", KERNEL / "runtime", PLUGINS["trimaran_client"])
 #: The layers without I/O. They must not import WORLD.
 PURE = LAYERS[:7]
 #: Modules of `trimaran` that only give the client and the command line their public paths.
@@ -257,25 +261,35 @@ def test_client_imports_no_server_code() -> None:
             )
 
 
+def package_name(folder: Path) -> str:
+    return f"{package_name(folder.parent)}.{folder.name}" if (folder.parent / "__init__.py").exists() else folder.name
+
+
 @pytest.mark.parametrize(
     "package",
-    [path.parent for layer in ("member", "runtime") for path in sorted((KERNEL / layer).rglob("__init__.py"))],
-    ids=lambda path: str(path.relative_to(KERNEL)),
+    [path.parent for root in MAPPED for path in sorted(root.rglob("__init__.py"))],
+    ids=package_name,
 )
 def test_map_of_a_package_is_complete_and_each_row_imports_only_those_above_it(package: Path) -> None:
     """Imports inside functions, and those that are only for the type checker, count too."""
     rows = re.findall(r"(?m)^(\w+)(?:\.py|/)  ", (package / "__init__.py").read_text())
     contents = [path.stem for path in package.glob("[!_]*.py")] + [p.parent.name for p in package.glob("*/__init__.py")]
     assert sorted(rows) == sorted(contents)
-    prefix = ".".join(package.relative_to(KERNEL.parent).parts)
+    prefix = package_name(package)
     for path, name in imported(package):
         row = (REPOSITORY / path).relative_to(package).parts[0].removesuffix(".py")
-        assert not is_below(name, [f"{prefix}.{later}" for later in rows[rows.index(row) + 1 :]]), f"{path}: {name}"
+        above = rows[: rows.index(row) + 1] if row in rows else []
+        if is_below(name, [prefix]):
+            assert is_below(name, [f"{prefix}.{each}" for each in above]), f"{path}: {name}"
 
 
 def test_kernel_imports_no_module_by_a_former_name() -> None:
     """That would hide the import from the checks above."""
     assert not [(path, name) for path, name in imported(KERNEL) if current_name(name) != name and layer_of(name)]
+
+
+def test_client_imports_no_module_by_a_former_or_public_name() -> None:
+    assert not [(path, name) for path, name in imported(PLUGINS["trimaran_client"]) if current_name(name) != name]
 
 
 def code_lines(path: Path) -> int:
@@ -290,3 +304,7 @@ def test_kernel_and_its_parts_are_within_their_budget() -> None:
     plugins = [path for folder in PLUGINS.values() for path in folder.rglob("*.py")]
     parts = [path for path in plugins if is_below(module_of(path.relative_to(REPOSITORY)), PARTS)]
     assert sum(map(code_lines, [*KERNEL.rglob("*.py"), *parts])) <= CODE_LINES_MAX
+
+
+def test_client_is_within_its_budget() -> None:
+    assert sum(map(code_lines, PLUGINS["trimaran_client"].rglob("*.py"))) <= CLIENT_CODE_LINES_MAX

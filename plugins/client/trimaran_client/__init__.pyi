@@ -20,11 +20,11 @@ from trimaran_client.embedded.blocking import open_node_blocking as open_node_bl
 from trimaran_client.embedded.opening import EmbeddedNode as EmbeddedNode
 from trimaran_client.embedded.opening import NodeSettings as NodeSettings
 from trimaran_client.embedded.opening import open_node as open_node
+from trimaran_client.following.live import Live as Live
 from trimaran_client.forking import ForkedClient as ForkedClient
 from trimaran_client.leasing import HeldLease as HeldLease
 from trimaran_client.leasing import LeaseLost as LeaseLost
 from trimaran_client.lifetime import NotOpen as NotOpen
-from trimaran_client.live import Live as Live
 from trimaran_client.maintenance import Maintenance as Maintenance
 from trimaran_client.remote.connecting import OldCluster as OldCluster
 from trimaran_client.remote.connecting import RemoteClient as RemoteClient

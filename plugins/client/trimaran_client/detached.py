@@ -6,7 +6,7 @@ A request that must not be forgotten runs in a task of the client, for which the
                 what it has sent, and passes the result to its `undo`.
     clean_up    releases something. It is sent even if its caller is already cancelled, and continues without it.
 
-Threads, and the asyncio programs of an embedded node, reach this code through runner.py, which turns any interruption of
+Threads, and the asyncio programs of an embedded node, reach this code through threads/runner.py, which turns any interruption of
 their waits into a cancellation. A thread can also miss the result of a call that has returned: see `undo_if_missed`.
 
 Invariants: a caller stays until its deadline at most, and no longer than GRACE_S after it is cancelled. Closing a client

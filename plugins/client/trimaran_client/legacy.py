@@ -11,10 +11,10 @@ from typing import Any, Generic, Protocol, TypeVar
 import anyio
 
 from trimaran_client.client import Client
-from trimaran_client.portal import Portal
-from trimaran_client.recipes.deadline import waiting_for, waiting_until
+from trimaran_client.locks.deadline import waiting_for, waiting_until
 from trimaran_client.recipes.taking import QueuedValues
 from trimaran_client.requests import SortBy
+from trimaran_client.threads.portal import Portal
 from trimaran_client.timeouts import CLEAN_UP_S
 
 T = TypeVar("T")

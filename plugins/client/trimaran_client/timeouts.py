@@ -5,7 +5,7 @@ precise error such as NotSent (remote/deadlines.py, embedded/deadlines.py). What
 shortly afterwards.
 
     an ordinary call                 the client's `timeout_s`
-    a wait with a `timeout_s`        that plus GRACE_S, and at least WAIT_DEADLINE_S_MIN (recipes/deadline.py)
+    a wait with a `timeout_s`        that plus GRACE_S, and at least WAIT_DEADLINE_S_MIN (locks/deadline.py)
     a clean-up, or closing           CLEAN_UP_S; GRACE_S once its caller is interrupted (detached.py)
 """
 

@@ -5,17 +5,15 @@ from __future__ import annotations
 from dataclasses import dataclass
 from datetime import timedelta
 from types import TracebackType
-from typing import TYPE_CHECKING, Generic, TypeVar
+from typing import Generic, TypeVar
 
+from trimaran_client.base_client import BaseClient
 from trimaran_client.codec import Codec, codec_of, decoded
-from trimaran_client.live import Live
+from trimaran_client.following.live import Live
 from trimaran_client.requests import KeyLike, encode_key, replacement
 from trimaran_client.timeouts import one_call
 from trimaran_client.values import DeleteResult, EventKind, PutResult
 from trimaran_client.watching import Watch
-
-if TYPE_CHECKING:
-    from trimaran_client.client import Client
 
 V = TypeVar("V")
 
@@ -63,7 +61,7 @@ class TypedWatch(Generic[V]):
 class CodecView(Generic[V]):
     """Reads, writes and watches decoded values. Errors of the codec are not caught."""
 
-    def __init__(self, client: Client, codec: Codec[V] | type[V]) -> None:
+    def __init__(self, client: BaseClient, codec: Codec[V] | type[V]) -> None:
         self._client = client
         self._codec: Codec[V] = codec_of(codec)
 

@@ -24,8 +24,8 @@ from trimaran.failures import StartupError, failures_of
 from trimaran.hooks.loader import Plugins
 from trimaran.node import ConfigError, NodeConfig
 from trimaran_client.embedded.opening import run_node
+from trimaran_client.file_locks import LockFile
 from trimaran_client.shared.launch import HOSTED
-from trimaran_client.shared.locks import LockFile
 from trimaran_client.shared.notices import NoticeWriter
 from trimaran_client.shared.run_directory import RunDirectory
 from trimaran_client.shared.terms import StoreConflictError, series

@@ -20,8 +20,8 @@ from trimaran.hooks.frontend import FrontendOptions
 from trimaran.hooks.loader import Plugins, make_options
 from trimaran.node import Node
 from trimaran_client.embedded.task_calls import LocalUnaryCall
+from trimaran_client.file_locks import LockFile
 from trimaran_client.remote.endpoint import SOCKET_REQUEST
-from trimaran_client.shared.locks import LockFile
 from trimaran_client.shared.run_directory import RunDirectory, leases_of
 from trimaran_client.shared.settings import comparable
 from trimaran_client.shared.terms import Terms, write_terms

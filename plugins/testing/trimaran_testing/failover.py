@@ -19,7 +19,7 @@ from trimaran.client import Client
 from trimaran.errors import LeaseNotFound
 from trimaran.hooks.log import Logger
 from trimaran_client.blocking.waiting import call_in
-from trimaran_client.portal import Portal
+from trimaran_client.threads.portal import Portal
 from trimaran_testing.cluster import LocalCluster, launch_cluster
 
 T = TypeVar("T")

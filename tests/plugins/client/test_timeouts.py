@@ -171,8 +171,8 @@ def anyio_backend():
 @pytest.mark.parametrize("name", CALLS)
 async def test_call_to_a_server_that_never_responds_ends_at_its_deadline(trimaran_url, monkeypatch, name):
     """All other limits are out of reach, so nothing else can end the call. The server never gets the request."""
-    monkeypatch.setattr("trimaran_client.recipes.deadline.WAIT_DEADLINE_S_MIN", 0)
-    monkeypatch.setattr("trimaran_client.recipes.deadline.GRACE_S", 0)
+    monkeypatch.setattr("trimaran_client.locks.deadline.WAIT_DEADLINE_S_MIN", 0)
+    monkeypatch.setattr("trimaran_client.locks.deadline.GRACE_S", 0)
     monkeypatch.setattr("trimaran_client.detached.CLEAN_UP_S", 0)  # for closing
     monkeypatch.setattr("trimaran_client.outage.CLEAN_UP_S", NEVER_S)
     prepare, call = CALLS[name]

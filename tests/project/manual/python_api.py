@@ -21,8 +21,8 @@ _SHOWN_DECORATORS = {"abstractmethod", "asynccontextmanager", "classmethod", "co
 
 #: Public in the source because other modules of the client use them, but not meant for applications.
 _PLUMBING = {"inner", "portal", "here", "run", "closing", "next_steps", "counted", "change", "wait_change"}
-_PLUMBING |= {"Session.reserve", "Session.add", "Session.lose", "Session.forget", "Job.end_block"}
-_PLUMBING |= {"Session.leftovers", "Claim.is_leaving", "HeldLease.ends_at"}
+_PLUMBING |= {"BaseSession.reserve", "BaseSession.add", "BaseSession.lose", "BaseSession.forget", "Job.end_block"}
+_PLUMBING |= {"BaseSession.leftovers", "Claim.is_leaving", "HeldLease.ends_at"}
 _PLUMBING |= {
     f"Claim.{name}" for name in ("leave", "abandon", "end_block", "lose", "session_lost", "wait_first", "wait_turn")
 }
@@ -95,8 +95,12 @@ def _class(definition: griffe.Class, listed: set[str], level: int) -> Iterator[s
 
 
 def _resolved(definition: griffe.Object) -> griffe.Object:
-    """For `put = blocking(Client.put)` and the like, the function that it makes."""
+    """For `put = blocking(Client.put)` and the like, the function or property that it makes."""
     call = definition.value if isinstance(definition, griffe.Attribute) else None
+    if forwarded := re.fullmatch(r"Forwarded\[(.*)\]\(\)", str(call)):
+        attribute = griffe.Attribute(definition.name, annotation=forwarded[1], parent=definition.parent)
+        attribute.labels.add("property")
+        return attribute
     if not isinstance(call, griffe.ExprCall) or str(call.function) not in (*_ADAPTERS, "_connecting"):
         return definition
     original, *adapter = call.arguments

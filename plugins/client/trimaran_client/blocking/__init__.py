@@ -1,13 +1,24 @@
 """The client for plain threads: it runs in its own thread, and any number of threads can call it and wait.
 
-waiting.py     how a thread waits, and what ends its wait; ../crossing.py has the primitives
-pulling.py     async iterators, used from threads
-holding.py     async context managers, used from threads
-callbacks.py   the caller's functions, called from async code
-adapters.py, acquiring.py    the adapters that all classes here are built from
-client.py, calling.py, typed.py, watching.py, operating.py, undoing.py    the client, and the objects it returns
-sessions.py, recipes.py, prefix_recipes.py    the recipes
-opening.py     `connect_blocking`
+waiting.py         how a thread waits, and what ends its wait
+pulling.py         async iterators, used from threads
+holding.py         async context managers, used from threads
+callbacks.py       the caller's functions, called from async code
+binding.py         which async object an adapter calls in this process
+adapters.py        what all classes here are built from
+acquiring.py       adapters for methods that acquire or release
+pool.py            connections on which a calling thread does its own I/O
+direct.py          unary calls over those
+calling.py         calls of any RPC
+watching.py        scans, watches and leases
+typed.py           the typed view
+operating.py       `cluster`, `maintenance` and `auth`
+undoing.py         histories and reverts
+sessions.py        sessions, locks and elections
+client.py          `BlockingClient`
+recipes.py         barriers, queues, `stm` and snapshots
+prefix_recipes.py  mirrors, naming, caches and leasing
+opening.py         `connect_blocking`
 """
 
 from trimaran.lazy import lazy as _lazy

@@ -13,9 +13,9 @@ from typing import Any, Concatenate, ParamSpec, TypeVar
 from trimaran_client.blocking.adapters import Adapter
 from trimaran_client.blocking.waiting import complete
 from trimaran_client.closed import ClientClosed
-from trimaran_client.crossing import PortalCall
 from trimaran_client.detached import IF_MISSED
-from trimaran_client.portal import Portal
+from trimaran_client.threads.crossing import PortalCall
+from trimaran_client.threads.portal import Portal
 
 C = TypeVar("C")
 P = ParamSpec("P")

@@ -4,6 +4,7 @@
     on_thread(Session.check)          a plain method that uses data of the client's thread
     deriving(Client.scan, Scan)       a plain method that returns another object, which is adapted too
     entering(Client.watch, Watch)     a method that returns an async context manager, adapted to a context manager
+    Forwarded[int]()                  an attribute that any thread can read
 
 acquiring.py has the adapters for coroutine methods that acquire or release something.
 Attributes are read directly, except those that use the loop's clock. All methods can be called from any number of
@@ -25,25 +26,26 @@ from trimaran_client.blocking.waiting import call_in
 from trimaran_client.closed import ClientClosed
 from trimaran_client.durations import seconds
 from trimaran_client.log_relay import LOG
-from trimaran_client.portal import Portal
+from trimaran_client.threads.portal import Portal
 
 A = TypeVar("A", bound=AsyncIterator[Any])
 B = TypeVar("B")
 C = TypeVar("C")
+C_co = TypeVar("C_co", covariant=True)
 D = TypeVar("D")
 P = ParamSpec("P")
 T = TypeVar("T")
 H = TypeVar("H", bound="Held")
 
 
-class Adapter(Generic[C]):
+class Adapter(Generic[C_co]):
     """`inner` is for use in the portal's thread only; this object can be used in any other thread."""
 
-    def __init__(self, portal: Portal[Any], inner: C) -> None:
+    def __init__(self, portal: Portal[Any], inner: C_co) -> None:
         self.binding = Binding(portal, inner)
 
     @classmethod
-    def of(cls, binding: Binding[C]) -> Self:
+    def of(cls, binding: Binding[C_co]) -> Self:
         adapter = cls(binding.portal, binding.inner)
         adapter.binding = binding
         return adapter
@@ -53,13 +55,26 @@ class Adapter(Generic[C]):
         return self.binding.current().portal
 
     @property
-    def inner(self) -> C:
+    def inner(self) -> C_co:
         return self.binding.current().inner
 
-    def run(self, method: Callable[Concatenate[C, P], Coroutine[Any, Any, T]], *args: P.args, **kwargs: P.kwargs) -> T:
+    def run(
+        self, method: Callable[Concatenate[C_co, P], Coroutine[Any, Any, T]], *args: P.args, **kwargs: P.kwargs
+    ) -> T:
         """Call a coroutine method of `inner`, and wait for its result."""
         bound = self.binding.current()
         return call_in(bound.portal, method, bound.inner, *args, **kwargs)
+
+
+class Forwarded(Generic[T]):
+    """Becomes a read-only property for the attribute of `inner` with the same name."""
+
+    def __set_name__(self, owner: type, name: str) -> None:
+        setattr(owner, name, property(lambda adapter: getattr(adapter.inner, name)))
+
+    if TYPE_CHECKING:
+
+        def __get__(self, adapter: Adapter[Any], owner: type) -> T: ...
 
 
 def blocking(method: Callable[Concatenate[C, P], Coroutine[Any, Any, T]]) -> Callable[Concatenate[Adapter[C], P], T]:

@@ -4,7 +4,7 @@ A client's thread does not exist in a forked child. So at its first use there, a
 and views of it that own nothing, such as namespaces and queues, are derived again. Everything else stays bound to the
 parent's portal, which raises ForkedClient: that is why a child cannot release its parent's locks.
 
-Like crossing.py, this takes no lock. If several threads open the client at once, all but one close theirs.
+Like ../threads/crossing.py, this takes no lock. If several threads open the client at once, all but one close theirs.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Generic, TypeVar
 
-from trimaran_client.portal import Portal
+from trimaran_client.threads.portal import Portal
 
 C = TypeVar("C")
 D = TypeVar("D")

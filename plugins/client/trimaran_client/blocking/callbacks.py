@@ -13,8 +13,8 @@ from typing import Any, Generic, TypeVar
 import anyio
 
 from trimaran_client.blocking.waiting import begin, wait_unless_lost
-from trimaran_client.crossing import Outcome, PortalCall
-from trimaran_client.portal import Portal
+from trimaran_client.threads.crossing import Outcome, PortalCall
+from trimaran_client.threads.portal import Portal
 
 A = TypeVar("A")
 R = TypeVar("R")

@@ -34,9 +34,9 @@ from trimaran_client.client import Client
 from trimaran_client.codec import Codec
 from trimaran_client.counting import UncontendedCounters
 from trimaran_client.expiring_rpc import NeedsLoop
-from trimaran_client.portal import Portal
-from trimaran_client.recipes.namespace import NamespaceBackend
+from trimaran_client.namespace import NamespaceBackend
 from trimaran_client.requests import Delete, Get, KeyLike, Op, Put, Txn, encode_key
+from trimaran_client.threads.portal import Portal
 from trimaran_client.timeouts import CallTimeout, ending_at
 from trimaran_client.values import DeleteResult, OpResult, PutResult, RangePage, TxnResult
 

@@ -18,10 +18,10 @@ from trimaran_client.blocking.pool import Pool
 from trimaran_client.blocking.waiting import call_in
 from trimaran_client.closed import ClientClosed
 from trimaran_client.expiring_rpc import ExpiringPut, ExpiringResult, send_expiring_without_loop
-from trimaran_client.portal import ForkedClient, Portal
 from trimaran_client.remote.backend import RemoteBackend
 from trimaran_client.remote.retrying import READ_ONLY, RetryVerdict, adjust_retry_safe, classify_error
 from trimaran_client.requests import Get, Op, reads_only
+from trimaran_client.threads.portal import ForkedClient, Portal
 from trimaran_client.timeouts import Deadline, ending_at
 from trimaran_client.values import KeyValue, OpResult
 

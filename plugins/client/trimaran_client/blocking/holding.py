@@ -23,9 +23,9 @@ import trio
 
 from trimaran_client.blocking.waiting import LOSSES, begin, wait_unless_lost
 from trimaran_client.closed import ClientClosed
-from trimaran_client.crossing import Outcome, PortalCall, wait_any
 from trimaran_client.detached import Missed
-from trimaran_client.portal import Portal
+from trimaran_client.threads.crossing import Outcome, PortalCall, wait_any
+from trimaran_client.threads.portal import Portal
 
 B = TypeVar("B")
 C = TypeVar("C")

@@ -16,10 +16,10 @@ from trimaran_client.blocking.direct import DirectBackend
 from trimaran_client.blocking.pool import Pool
 from trimaran_client.blocking.waiting import call_in
 from trimaran_client.client import Client
-from trimaran_client.portal import Portal
 from trimaran_client.remote.backend import RemoteBackend
 from trimaran_client.remote.connecting import RemoteClient, connect
 from trimaran_client.remote.endpoint import parse_endpoint
+from trimaran_client.threads.portal import Portal
 
 P = ParamSpec("P")
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from trimaran_client.auth import Auth
-from trimaran_client.blocking.adapters import Adapter, PullingAdapter, blocking, entering
+from trimaran_client.blocking.adapters import Adapter, Forwarded, PullingAdapter, blocking, entering
 from trimaran_client.cluster import Cluster
 from trimaran_client.maintenance import Maintenance
 from trimaran_client.snapshot import Snapshot
@@ -18,21 +18,10 @@ class BlockingCluster(Adapter[Cluster]):
 
 
 class BlockingSnapshot(PullingAdapter[bytes, Snapshot]):
-    @property
-    def version(self) -> str:
-        return self.inner.version
-
-    @property
-    def received_bytes(self) -> int:
-        return self.inner.received_bytes
-
-    @property
-    def remaining_bytes(self) -> int:
-        return self.inner.remaining_bytes
-
-    @property
-    def size_bytes(self) -> int:
-        return self.inner.size_bytes
+    version = Forwarded[str]()
+    received_bytes = Forwarded[int]()
+    remaining_bytes = Forwarded[int]()
+    size_bytes = Forwarded[int]()
 
 
 class BlockingMaintenance(Adapter[Maintenance]):

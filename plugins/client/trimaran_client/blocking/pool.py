@@ -1,6 +1,6 @@
 """Connections to a Unix socket on which a calling thread does its own I/O (direct.py).
 
-Invariants: a connection has one call at a time, and is reused only if that has ended in order. Like ../crossing.py, this
+Invariants: a connection has one call at a time, and is reused only if that has ended in order. Like ../threads/crossing.py, this
 takes no lock: a call from a signal handler gets another connection.
 """
 

@@ -13,6 +13,7 @@ from trimaran_client.backend import View
 from trimaran_client.blocking.adapters import (
     Adapter,
     ContextAdapter,
+    Forwarded,
     IteratorAdapter,
     PullingAdapter,
     blocking,
@@ -26,15 +27,15 @@ from trimaran_client.blocking.holding import Entering
 from trimaran_client.blocking.waiting import call_in
 from trimaran_client.blocking.watching import BlockingScan, BlockingWatch
 from trimaran_client.client import Client
-from trimaran_client.portal import Portal
+from trimaran_client.following.follower import Values
+from trimaran_client.following.prefix_feed import PAGE_SIZE
+from trimaran_client.locks.session import TTL_S
 from trimaran_client.recipes.cache import HISTORY, SIZE_BYTES_MAX, Cache, CacheChanges
-from trimaran_client.recipes.follower import Values
 from trimaran_client.recipes.leasing_kv import LeasingClient, leasing
 from trimaran_client.recipes.mirror import TXN_OPS_MAX, Copy, CopyProgress, Mirror, copy
 from trimaran_client.recipes.naming import Endpoint, EndpointManager, EndpointWatch, Resolver, Update
-from trimaran_client.recipes.prefix_feed import PAGE_SIZE
-from trimaran_client.recipes.session import TTL_S
 from trimaran_client.requests import KeyLike, Op
+from trimaran_client.threads.portal import Portal
 from trimaran_client.values import Event, OpResult
 
 # -- mirrors and copies
@@ -48,9 +49,7 @@ class BlockingMirror(Adapter[Mirror]):
     ) -> None:
         super().__init__(client.portal, Mirror(client.inner, prefix, revision=revision, page_size=page_size))
 
-    @property
-    def revision(self) -> int:
-        return self.inner.revision
+    revision = Forwarded[int]()
 
     base = deriving(Mirror.base, BlockingScan)
     updates = entering(Mirror.updates, BlockingWatch)
@@ -132,9 +131,7 @@ class BlockingEndpointWatch(PullingAdapter[tuple[Update, ...], EndpointWatch]):
         """A copy of the endpoints, after the last batch."""
         return run_on_thread(self.portal, lambda: dict(self.inner.endpoints))
 
-    @property
-    def revision(self) -> int:
-        return self.inner.revision
+    revision = Forwarded[int]()
 
 
 class BlockingResolver(PullingAdapter[dict[bytes, Endpoint], Resolver]):
@@ -188,21 +185,10 @@ class BlockingCache(ContextAdapter[Cache], Adapter[Cache]):
 
         super().__init__(client.portal, run_on_thread(client.portal, make))
 
-    @property
-    def prefix(self) -> bytes:
-        return self.inner.prefix
-
-    @property
-    def revision(self) -> int:
-        return self.inner.revision
-
-    @property
-    def size_bytes(self) -> int:
-        return self.inner.size_bytes
-
-    @property
-    def error(self) -> Exception | None:
-        return self.inner.error
+    prefix = Forwarded[bytes]()
+    revision = Forwarded[int]()
+    size_bytes = Forwarded[int]()
+    error = Forwarded[Exception | None]()
 
     def __len__(self) -> int:
         return len(self.inner)

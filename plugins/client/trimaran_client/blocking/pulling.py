@@ -16,8 +16,8 @@ import anyio
 import anyio.lowlevel
 
 from trimaran_client.blocking.waiting import begin, call_in, deadline_after, left_until, wait_unless_lost
-from trimaran_client.crossing import PortalCall
-from trimaran_client.portal import Portal
+from trimaran_client.threads.crossing import PortalCall
+from trimaran_client.threads.portal import Portal
 
 T = TypeVar("T")
 

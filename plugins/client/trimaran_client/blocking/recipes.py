@@ -12,6 +12,7 @@ from trimaran_client.blocking.acquiring import acquiring, releasing
 from trimaran_client.blocking.adapters import (
     Adapter,
     ContextAdapter,
+    Forwarded,
     blocking,
     entering,
     on_thread,
@@ -81,21 +82,10 @@ class BlockingJob(ClaimAdapter[Job]):
     wait_lost = blocking(Job.wait_lost)
     check = on_thread(Job.check)
 
-    @property
-    def id(self) -> str:
-        return self.inner.id
-
-    @property
-    def value(self) -> bytes:
-        return self.inner.value
-
-    @property
-    def attempt(self) -> int:
-        return self.inner.attempt
-
-    @property
-    def is_settled(self) -> bool:
-        return self.inner.is_settled
+    id = Forwarded[str]()
+    value = Forwarded[bytes]()
+    attempt = Forwarded[int]()
+    is_settled = Forwarded[bool]()
 
 
 class BlockingWorkQueue(Adapter[WorkQueue]):

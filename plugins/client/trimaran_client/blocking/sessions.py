@@ -7,12 +7,14 @@ calls of this client end.
 from __future__ import annotations
 
 from contextlib import AbstractContextManager
-from typing import Protocol, TypeVar
+from typing import Protocol, TypeVar, cast
 
 from trimaran_client.blocking.acquiring import acquiring, releasing
 from trimaran_client.blocking.adapters import (
     Adapter,
     ContextAdapter,
+    Forwarded,
+    Held,
     PullingAdapter,
     blocking,
     deriving,
@@ -21,26 +23,16 @@ from trimaran_client.blocking.adapters import (
     on_thread,
 )
 from trimaran_client.blocking.holding import Losable, cancelling_on_loss
-from trimaran_client.recipes.claim import Claim
-from trimaran_client.recipes.election import Election, Leader, Leaders, Leadership
-from trimaran_client.recipes.mutex import Mutex
+from trimaran_client.client import Session
+from trimaran_client.locks.claim import Claim
+from trimaran_client.locks.election import Election, Leader, Leaders, Leadership
+from trimaran_client.locks.mutex import Mutex
 from trimaran_client.recipes.rwmutex import RWMutex
-from trimaran_client.recipes.session import Session
 from trimaran_client.requests import Compare, KeyLike
 
 
-class _Claimed(Losable, Protocol):
-    @property
-    def key(self) -> bytes: ...
-
-    @property
-    def fencing_token(self) -> int: ...
-
-    @property
-    def held(self) -> Compare: ...
-
-    @property
-    def lost(self) -> bool: ...
+class _Claimed(Losable, Held, Protocol):
+    """A lock, a leadership or a job."""
 
 
 H = TypeVar("H", bound=_Claimed)
@@ -49,17 +41,9 @@ H = TypeVar("H", bound=_Claimed)
 class ClaimAdapter(Adapter[H]):
     """The common properties of locks, shared locks and leaderships."""
 
-    @property
-    def key(self) -> bytes:
-        return self.inner.key
-
-    @property
-    def fencing_token(self) -> int:
-        return self.inner.fencing_token
-
-    @property
-    def held(self) -> Compare:
-        return self.inner.held
+    key = Forwarded[bytes]()
+    fencing_token = Forwarded[int]()
+    held = Forwarded[Compare]()
 
     @property
     def lost(self) -> bool:
@@ -78,7 +62,7 @@ class BlockingMutex(ContextAdapter[Mutex], ClaimAdapter[Mutex]):
 
     @property
     def session(self) -> BlockingSession:
-        return BlockingSession(self.portal, self.inner.session)
+        return BlockingSession(self.portal, cast(Session, self.inner.session))
 
     acquire = acquiring(Mutex.acquire)
     try_acquire = acquiring(Mutex.try_acquire)
@@ -86,9 +70,7 @@ class BlockingMutex(ContextAdapter[Mutex], ClaimAdapter[Mutex]):
     wait_lost = blocking(Mutex.wait_lost)
     check = on_thread(Mutex.check)
 
-    @property
-    def acquired(self) -> bool:
-        return self.inner.acquired
+    acquired = Forwarded[bool]()
 
 
 class BlockingClaim(ClaimAdapter[Claim]):
@@ -97,15 +79,13 @@ class BlockingClaim(ClaimAdapter[Claim]):
     wait_lost = blocking(Claim.wait_lost)
     check = on_thread(Claim.check)
 
-    @property
-    def create_revision(self) -> int:
-        return self.inner.create_revision
+    create_revision = Forwarded[int]()
 
 
 class BlockingLeadership(ClaimAdapter[Leadership]):
     @property
     def session(self) -> BlockingSession:
-        return BlockingSession(self.portal, self.inner.session)
+        return BlockingSession(self.portal, cast(Session, self.inner.session))
 
     proclaim = blocking(Leadership.proclaim)
     resign = releasing(Leadership.resign)
@@ -135,13 +115,8 @@ class BlockingSession(Adapter[Session]):
     semaphore = entering(Session.semaphore, BlockingClaim)
     election = deriving(Session.election, BlockingElection)
 
-    @property
-    def lease_id(self) -> int:
-        return self.inner.lease_id
-
-    @property
-    def ttl_s(self) -> int:
-        return self.inner.ttl_s
+    lease_id = Forwarded[int]()
+    ttl_s = Forwarded[int]()
 
     @property
     def lost(self) -> bool:

@@ -4,22 +4,20 @@ from __future__ import annotations
 
 from datetime import timedelta
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
 
-from trimaran_client.blocking.adapters import Adapter, IteratorAdapter, PullingAdapter
+from trimaran_client.blocking.adapters import Adapter, Forwarded, IteratorAdapter, PullingAdapter
 from trimaran_client.blocking.holding import Entering
 from trimaran_client.blocking.pulling import PullEvents
 from trimaran_client.blocking.waiting import call_in
+from trimaran_client.client import Client
 from trimaran_client.codec import Codec
-from trimaran_client.live import Live
-from trimaran_client.portal import Portal
-from trimaran_client.recipes.follower import Values
+from trimaran_client.following.follower import Values
+from trimaran_client.following.live import Live
 from trimaran_client.requests import KeyLike
+from trimaran_client.threads.portal import Portal
 from trimaran_client.typed import CodecView, TypedEvent, TypedWatch
 from trimaran_client.values import DeleteResult, PutResult
-
-if TYPE_CHECKING:
-    from trimaran_client.blocking.client import BlockingClient
 
 V = TypeVar("V")
 
@@ -62,15 +60,13 @@ class BlockingLive(PullingAdapter[V, Live[V]]):
         self.portal.check_open()
         return self.inner.value
 
-    @property
-    def error(self) -> Exception | None:
-        return self.inner.error
+    error = Forwarded[Exception | None]()
 
 
 class BlockingCodecView(Adapter[CodecView[V]]):
     """A view of a client that converts values. The codec runs in the client's thread."""
 
-    def __init__(self, client: BlockingClient, codec: Codec[V] | type[V]) -> None:
+    def __init__(self, client: Adapter[Client], codec: Codec[V] | type[V]) -> None:
         self.binding = client.binding.view(lambda inner: CodecView(inner, codec))
 
     def get(self, key: KeyLike) -> V | None:

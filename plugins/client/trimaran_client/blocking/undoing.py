@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from trimaran_client.blocking.adapters import Adapter, IteratorAdapter
+from trimaran_client.blocking.adapters import Adapter, Forwarded, IteratorAdapter
 from trimaran_client.blocking.pulling import PullSeveral
-from trimaran_client.portal import Portal
+from trimaran_client.threads.portal import Portal
 from trimaran_client.undo.history import Change, History
 from trimaran_client.undo.revert import Revert, RevertPreview
 from trimaran_client.undo.steps import RevertStep
@@ -19,29 +19,16 @@ class BlockingHistory(IteratorAdapter[Change], Adapter[History]):
         super().__init__(portal, inner)
         self._items = PullSeveral(portal, inner.next_page)
 
-    @property
-    def first_revision(self) -> int:
-        return self.inner.first_revision
-
-    @property
-    def last_revision(self) -> int:
-        return self.inner.last_revision
+    first_revision = Forwarded[int]()
+    last_revision = Forwarded[int]()
 
 
 class BlockingRevert(Adapter[Revert]):
     """For one thread at a time. Progress callbacks and a `source` run in the client's thread."""
 
-    @property
-    def preview(self) -> RevertPreview:
-        return self.inner.preview
-
-    @property
-    def result(self) -> RevertResult:
-        return self.inner.result
-
-    @property
-    def seen_revision(self) -> int:
-        return self.inner.seen_revision
+    preview = Forwarded[RevertPreview]()
+    result = Forwarded[RevertResult]()
+    seen_revision = Forwarded[int]()
 
     def steps(self) -> Iterator[RevertStep]:
         """The preview key by key, in key order."""

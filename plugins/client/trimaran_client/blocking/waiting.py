@@ -1,6 +1,6 @@
 """How a thread waits for a call in the client's thread.
 
-Invariant: whatever ends a wait early abandons its call (../crossing.py): an exception from a signal handler, such as
+Invariant: whatever ends a wait early abandons its call (../threads/crossing.py): an exception from a signal handler, such as
 KeyboardInterrupt, or the loss that a `cancel_on_loss` block of the thread waits for.
 """
 
@@ -12,8 +12,8 @@ from functools import partial
 from typing import Any, TypeVar
 
 from trimaran.clock import monotonic
-from trimaran_client.crossing import Outcome, PortalCall, wait_any
-from trimaran_client.portal import Portal
+from trimaran_client.threads.crossing import Outcome, PortalCall, wait_any
+from trimaran_client.threads.portal import Portal
 
 T = TypeVar("T")
 

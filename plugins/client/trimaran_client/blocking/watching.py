@@ -8,6 +8,7 @@ from typing import Any
 from trimaran_client.blocking.acquiring import releasing
 from trimaran_client.blocking.adapters import (
     Adapter,
+    Forwarded,
     IteratorAdapter,
     PullingAdapter,
     blocking,
@@ -18,8 +19,8 @@ from trimaran_client.blocking.adapters import (
 from trimaran_client.blocking.pulling import Pull, PullEvents, PullSeveral
 from trimaran_client.durations import seconds
 from trimaran_client.leasing import HeldLease
-from trimaran_client.portal import Portal
 from trimaran_client.scanning import Scan
+from trimaran_client.threads.portal import Portal
 from trimaran_client.values import Event, KeyValue, WatchBatch
 from trimaran_client.watching import Batches, Watch
 
@@ -29,9 +30,7 @@ class BlockingScan(IteratorAdapter[KeyValue], Adapter[Scan]):
         super().__init__(portal, inner)
         self._items = PullSeveral(portal, inner.next_page)
 
-    @property
-    def revision(self) -> int:
-        return self.inner.revision
+    revision = Forwarded[int]()
 
 
 class BlockingBatches(PullingAdapter[WatchBatch, Batches]):
@@ -71,13 +70,8 @@ class BlockingWatch(IteratorAdapter[Event], Adapter[Watch]):
 
 
 class BlockingHeldLease(Adapter[HeldLease]):
-    @property
-    def id(self) -> int:
-        return self.inner.id
-
-    @property
-    def ttl_s(self) -> int:
-        return self.inner.ttl_s
+    id = Forwarded[int]()
+    ttl_s = Forwarded[int]()
 
     @property
     def lost(self) -> bool:

@@ -1,6 +1,6 @@
 """A node for asyncio programs: it runs in its own thread, and the same client is used from the asyncio loop.
 
-Does not use trio: portal.py owns the thread and its loop. Cancelling an asyncio task cancels its call in the node's
+Does not use trio: ../threads/ owns the thread and its loop. Cancelling an asyncio task cancels its call in the node's
 thread.
 """
 
@@ -12,7 +12,7 @@ from contextlib import asynccontextmanager, suppress
 from contextvars import ContextVar
 from datetime import timedelta
 from functools import partial
-from typing import Any, TypeVar, Unpack
+from typing import Any, Generic, TypeVar, Unpack
 
 import anyio
 import anyio.lowlevel
@@ -21,7 +21,6 @@ from trimaran.hooks.loader import Plugins
 from trimaran.hooks.log import Logger
 from trimaran_client.backend import Backend, CallOptions, LeaseHold, ResponseStream, Stage, WatchStream
 from trimaran_client.client import Client
-from trimaran_client.crossing import PortalCall
 from trimaran_client.detached import finish_detached
 from trimaran_client.durations import seconds
 from trimaran_client.embedded.aio_tasks import in_running_loop
@@ -30,11 +29,12 @@ from trimaran_client.embedded.deadlines import bounded
 from trimaran_client.embedded.opening import EmbeddedNode, NodeSettings, open_node
 from trimaran_client.embedded.posted import PostedBackend, PostedCalls
 from trimaran_client.embedded.threaded import open_for_threads
-from trimaran_client.mailbox import Mailbox
 from trimaran_client.opening import Opening, OpeningBlock
-from trimaran_client.portal import Portal, Receiver
 from trimaran_client.requests import WatchFrom
 from trimaran_client.tasks import wait_uninterrupted
+from trimaran_client.threads.crossing import PortalCall
+from trimaran_client.threads.mailbox import Mailbox
+from trimaran_client.threads.portal import Portal, Receiver, Source
 from trimaran_client.values import KeyValue, LeaseGrant, WatchBatch
 from trimaran_settings import syntax
 
@@ -123,7 +123,7 @@ class AsyncioBackend(PostedBackend):
             raise
         return call.result()
 
-    async def stream(self, path: str, request: bytes, *, endpoint: str | None = None) -> AsyncioResponses:
+    async def stream(self, path: str, request: bytes, *, endpoint: str | None = None) -> AsyncioResponses[bytes]:
         responses = await self._opened(_close, self._inner.stream, path, request, endpoint=endpoint)
         return AsyncioResponses(self._portal, responses)
 
@@ -148,47 +148,37 @@ def _seen(future: asyncio.Future[Any]) -> None:
         future.exception()
 
 
-async def _received(receiver: Receiver[T]) -> T:
-    """The next item. Shielded: if the task is cancelled, an item in flight goes to the next call."""
-    future = asyncio.wrap_future(receiver.next())
-    try:
-        received = await asyncio.shield(future)
-    except asyncio.CancelledError:
-        future.add_done_callback(_seen)  # the next call raises a failure; this avoids asyncio's warning about it
-        raise
-    except BaseException:
-        receiver.taken()
-        raise
-    receiver.taken()
-    return received
-
-
-class AsyncioResponses:
-    def __init__(self, portal: Portal[Any], stream: ResponseStream) -> None:
+class AsyncioResponses(Generic[T]):
+    def __init__(self, portal: Portal[Any], stream: Source[T]) -> None:
         self._receiver = Receiver(portal, stream)
 
-    async def receive(self) -> bytes:
-        return await _received(self._receiver)
+    async def receive(self) -> T:
+        """Shielded: if the task is cancelled, an item in flight goes to the next call."""
+        future = asyncio.wrap_future(self._receiver.next())
+        try:
+            received = await asyncio.shield(future)
+        except asyncio.CancelledError:
+            future.add_done_callback(_seen)  # the next call raises a failure; this avoids asyncio's warning about it
+            raise
+        except BaseException:
+            self._receiver.taken()
+            raise
+        self._receiver.taken()
+        return received
 
     async def close(self) -> None:
         await asyncio.wrap_future(self._receiver.close())
 
 
-class AsyncioWatch:
+class AsyncioWatch(AsyncioResponses[WatchBatch]):
     def __init__(self, portal: Portal[Any], stream: WatchStream) -> None:
+        super().__init__(portal, stream)
         self.created_revision = stream.created_revision
         self._portal = portal
         self._stream = stream
-        self._receiver = Receiver(portal, stream)
-
-    async def receive(self) -> WatchBatch:
-        return await _received(self._receiver)
 
     async def request_progress(self) -> None:
         await asyncio.wrap_future(self._portal.submit(self._stream.request_progress))
-
-    async def close(self) -> None:
-        await asyncio.wrap_future(self._receiver.close())
 
 
 class AsyncioHold:

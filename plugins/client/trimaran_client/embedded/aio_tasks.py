@@ -19,7 +19,7 @@ import trio
 from trimaran.hooks.tasks import Task, TaskFunction
 from trimaran_client.client import Client
 from trimaran_client.detached import finish_detached
-from trimaran_client.portal import Portal, Runner
+from trimaran_client.threads.portal import Portal, Runner
 
 #: How often to check whether the program has closed its loop, which would never report a task's end.
 _CLOSED_CHECK_S: Final = 1.0

@@ -27,8 +27,8 @@ from trimaran_client.expiring_rpc import (
     ExpiringResult,
     send_expiring_without_loop,
 )
-from trimaran_client.portal import Portal
 from trimaran_client.requests import WatchFrom
+from trimaran_client.threads.portal import Portal
 from trimaran_client.values import KeyValue, LeaseGrant
 
 T = TypeVar("T")

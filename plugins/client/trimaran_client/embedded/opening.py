@@ -28,7 +28,7 @@ from trimaran_client.detached import finish_detached
 from trimaran_client.embedded.backend import EmbeddedBackend
 from trimaran_client.embedded.discovery import Discovery
 from trimaran_client.opening import Opening, OpeningBlock
-from trimaran_client.shared.visits import has_visitors
+from trimaran_client.remote.visits import has_visitors
 from trimaran_client.system import SYSTEM
 from trimaran_settings.keywords import Resolved, resolve, unitless_retention
 from trimaran_settings.model import LOG_LEVELS

@@ -26,9 +26,9 @@ from trimaran_client.expiring_rpc import (
     ExpiringResult,
     send_expiring,
 )
-from trimaran_client.mailbox import Mailbox
-from trimaran_client.portal import Portal
 from trimaran_client.requests import Op
+from trimaran_client.threads.mailbox import Mailbox
+from trimaran_client.threads.portal import Portal
 from trimaran_client.values import KeyValue, OpResult
 
 T = TypeVar("T")

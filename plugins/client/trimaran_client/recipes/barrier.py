@@ -14,12 +14,13 @@ from dataclasses import dataclass
 from datetime import timedelta
 from functools import partial
 from math import inf
-from typing import TYPE_CHECKING, Final, cast
+from typing import Final, cast
 
 import anyio
 import anyio.lowlevel
 
 from trimaran.api.errors import ApiError, PermissionDenied
+from trimaran_client.client import Client
 from trimaran_client.detached import (
     check_not_abandoned,
     clean_up,
@@ -29,16 +30,12 @@ from trimaran_client.detached import (
     undo_if_missed,
 )
 from trimaran_client.durations import seconds
+from trimaran_client.locks.deadline import waiting_for
+from trimaran_client.locks.waiting import until_deleted
 from trimaran_client.outage import until_known
-from trimaran_client.recipes.deadline import waiting_for
-from trimaran_client.recipes.waiting import until_deleted
 from trimaran_client.requests import Delete, Get, Key, KeyLike, Put, checked_lease, encode_key
 from trimaran_client.timeouts import one_call
 from trimaran_client.values import RangePage, TxnResult
-
-if TYPE_CHECKING:
-    from trimaran_client.client import Client
-
 
 _TEMPORARY_TTL_S: Final = 30
 

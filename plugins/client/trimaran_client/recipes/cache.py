@@ -28,20 +28,17 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
 
 import anyio
 
 from trimaran.api.errors import ApiError
+from trimaran_client.client import Client
+from trimaran_client.following.follower import Follower
+from trimaran_client.following.prefix_feed import PAGE_SIZE, Changes, PrefixContents, PrefixFeed, TooLarge, size_bytes
 from trimaran_client.recipes.catching_up import Goal, read_goal, reports_progress_early
-from trimaran_client.recipes.follower import Follower
-from trimaran_client.recipes.prefix_feed import PAGE_SIZE, Changes, PrefixContents, PrefixFeed, TooLarge, size_bytes
 from trimaran_client.requests import Get, KeyLike, encode_key
 from trimaran_client.timeouts import one_call
 from trimaran_client.values import Event, EventKind, KeyValue, StoreReplaced
-
-if TYPE_CHECKING:
-    from trimaran_client.client import Client
 
 SIZE_BYTES_MAX = 64 * 1024 * 1024
 HISTORY = 10_000

@@ -10,13 +10,10 @@ Source: etcd server/mvcc/watcher.go, server/etcdserver/api/v3rpc/watch.go, CHANG
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
 
 from trimaran.api.errors import ApiError
+from trimaran_client.client import Client
 from trimaran_client.requests import Get, prefix_bounds
-
-if TYPE_CHECKING:
-    from trimaran_client.client import Client
 
 #: For each minor version of etcd 3, the first patch release that reports progress correctly. Later minors all do.
 _FIXED = {4: 25, 5: 8}

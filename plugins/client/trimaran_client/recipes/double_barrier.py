@@ -17,10 +17,10 @@ from types import TracebackType
 from trimaran.api.errors import ApiError, Compacted, TooManyOps
 from trimaran_client.detached import undo_if_missed
 from trimaran_client.durations import seconds
-from trimaran_client.recipes.claim import Claim, enter_unique_and_read
-from trimaran_client.recipes.deadline import waiting_for
-from trimaran_client.recipes.session import Session
-from trimaran_client.recipes.waiting import read_again, until_deleted, until_put
+from trimaran_client.locks.claim import Claim, enter_unique_and_read
+from trimaran_client.locks.deadline import waiting_for
+from trimaran_client.locks.session import BaseSession
+from trimaran_client.locks.waiting import read_again, until_deleted, until_put
 from trimaran_client.requests import Delete, Get, Key, KeyLike, Put, Txn, encode_key, prefix_bounds
 from trimaran_client.values import KeyValue, RangePage, TxnResult
 
@@ -39,7 +39,7 @@ class DoubleBarrier:
     If the body fails or is cancelled, it leaves without waiting for the others.
     """
 
-    def __init__(self, session: Session, name: KeyLike, count: int) -> None:
+    def __init__(self, session: BaseSession, name: KeyLike, count: int) -> None:
         if count <= 0:
             raise ValueError(f"count is {count}; it must be positive")
         self.session = session

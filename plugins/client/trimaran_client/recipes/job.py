@@ -12,11 +12,11 @@ from typing import Final, NamedTuple, cast
 from trimaran.api.errors import ApiError
 from trimaran_client.detached import Abandoned
 from trimaran_client.lifetime import NotOpen
+from trimaran_client.locks.claim import Claim
+from trimaran_client.locks.session import BaseSession
 from trimaran_client.log_relay import LOG
 from trimaran_client.outage import is_outage, retry_during_outage
-from trimaran_client.recipes.claim import Claim
 from trimaran_client.recipes.job_keys import QueueKeys, RetryPolicy
-from trimaran_client.recipes.session import Session
 from trimaran_client.requests import Compare, Delete, Get, Key, Op, Put, Txn
 from trimaran_client.system import SYSTEM
 from trimaran_client.timeouts import one_call
@@ -48,7 +48,9 @@ class Job(Claim):
         is_settled: whether it has been acknowledged or released.
     """
 
-    def __init__(self, session: Session, keys: _Keys, revision: int, job_id: str, value: bytes, attempt: int) -> None:
+    def __init__(
+        self, session: BaseSession, keys: _Keys, revision: int, job_id: str, value: bytes, attempt: int
+    ) -> None:
         self._keys, self._id, stored, self._policy = keys
         super().__init__(session, self._keys.claims + self._id, revision, JobLost, f"job {job_id}")
         self.id = job_id
@@ -204,7 +206,9 @@ class Job(Claim):
             raise NotOpen(f"job {self.id} is already being acknowledged")
 
 
-async def claim_job(session: Session, keys: QueueKeys, policy: RetryPolicy, place: bytes, job_id: bytes) -> Job | None:
+async def claim_job(
+    session: BaseSession, keys: QueueKeys, policy: RetryPolicy, place: bytes, job_id: bytes
+) -> Job | None:
     """None if another consumer was first. A job that has become a dead letter is already settled."""
     claim, counter = keys.claims + job_id, keys.attempts + job_id
     count = Txn((Key(counter).exists,), (Put(counter, keep_value=True),), (Put(counter),))
@@ -224,7 +228,7 @@ async def claim_job(session: Session, keys: QueueKeys, policy: RetryPolicy, plac
     return job
 
 
-async def uncount_attempt(session: Session, keys: QueueKeys, job_id: bytes) -> None:
+async def uncount_attempt(session: BaseSession, keys: QueueKeys, job_id: bytes) -> None:
     """If the session has claimed the job, undo the counting of that attempt."""
     is_claimed, counter = [Key(keys.claims + job_id).lease == session.lease_id], keys.attempts + job_id
     result = await session.client.txn(compare=is_claimed, success=[Get(counter)])

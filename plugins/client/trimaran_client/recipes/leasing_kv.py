@@ -34,11 +34,11 @@ from trimaran_client.backend import Backend
 from trimaran_client.batching import Batcher
 from trimaran_client.client import Client
 from trimaran_client.durations import whole_seconds
+from trimaran_client.locks.session import TTL_S
+from trimaran_client.namespace import Prefix
 from trimaran_client.recipes.leasing_owned import OwnedKeys, is_cacheable, page_of, spans_of
 from trimaran_client.recipes.leasing_session import GIVE_UP_MAX, REVOKE, LeasingSession
-from trimaran_client.recipes.namespace import Prefix
 from trimaran_client.recipes.ordering import NotingView
-from trimaran_client.recipes.session import TTL_S
 from trimaran_client.requests import Compare, Get, Key, KeyLike, Op, Put, Txn, encode_key, reads_only
 from trimaran_client.timeouts import TIMEOUT_S, one_call
 from trimaran_client.values import KeyValue, OpResult, PutResult, RangePage, TxnResult

@@ -13,19 +13,16 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from itertools import groupby
 from types import TracebackType
-from typing import TYPE_CHECKING
 
 from trimaran.api.errors import ApiError
 from trimaran_client.batching import OPS_MAX, Batcher, is_too_large
+from trimaran_client.client import Client
+from trimaran_client.following.prefix_feed import PAGE_SIZE
 from trimaran_client.lifetime import Lifetime
-from trimaran_client.recipes.prefix_feed import PAGE_SIZE
 from trimaran_client.requests import Delete, KeyLike, Put, encode_key
 from trimaran_client.scanning import Scan
 from trimaran_client.values import Event, EventKind
 from trimaran_client.watching import Watch, outlasting
-
-if TYPE_CHECKING:
-    from trimaran_client.client import Client
 
 #: The server's default limit of operations in a transaction; etcdctl has the same.
 TXN_OPS_MAX = OPS_MAX

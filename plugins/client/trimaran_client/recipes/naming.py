@@ -11,16 +11,14 @@ import json
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from types import MappingProxyType, TracebackType
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import Any, TypeAlias
 
+from trimaran_client.client import Client
+from trimaran_client.following.follower import ValueFollower
+from trimaran_client.following.prefix_feed import Changes, PrefixContents, PrefixFeed
 from trimaran_client.lifetime import Lifetime
-from trimaran_client.recipes.follower import ValueFollower
-from trimaran_client.recipes.prefix_feed import Changes, PrefixContents, PrefixFeed
 from trimaran_client.requests import Delete, KeyLike, Op, Put, encode_key
 from trimaran_client.values import EventKind, KeyValue
-
-if TYPE_CHECKING:
-    from trimaran_client.client import Client
 
 
 @dataclass(frozen=True, slots=True)

@@ -16,11 +16,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import suppress
-from typing import TYPE_CHECKING, cast
+from typing import cast
 
 from trimaran.api.errors import ApiError, FutureRev, LeaseNotFound, StatusCode
 from trimaran_client import wire
 from trimaran_client.backend import Backend, LeaseHold, MappedWatch, View, WatchStream
+from trimaran_client.client import Client
 from trimaran_client.expiring_rpc import (
     ExpiringPut,
     ExpiringResult,
@@ -29,9 +30,6 @@ from trimaran_client.expiring_rpc import (
 from trimaran_client.requests import Get, Op, Txn, WatchFrom, fresh, is_linearizable, reads_only
 from trimaran_client.timeouts import one_call
 from trimaran_client.values import LeaseGrant, LeaseInfo, OpResult, WatchBatch
-
-if TYPE_CHECKING:
-    from trimaran_client.client import Client
 
 #: The number of times that all endpoints are asked before a read fails; the same as in Go's client.
 ROUNDS = 5
@@ -61,8 +59,6 @@ class OrderingViolation(ApiError):
 
 def ordered(client: Client) -> Client:
     """Return a client whose reads never return older state than earlier ones. It starts without a known revision."""
-    from trimaran_client.client import Client
-
     return Client(OrderedBackend(client.backend))
 
 

@@ -10,15 +10,12 @@ Source: etcd client/v3/experimental/recipes/priority_queue.go, key.go.
 from __future__ import annotations
 
 from datetime import timedelta
-from typing import TYPE_CHECKING
 
+from trimaran_client.client import Client
 from trimaran_client.durations import seconds
 from trimaran_client.recipes.taking import QueuedValues
 from trimaran_client.requests import Get, Key, KeyLike, Put, encode_key, prefix_bounds
 from trimaran_client.timeouts import one_call
-
-if TYPE_CHECKING:
-    from trimaran_client.client import Client
 
 #: Go's priorities are uint16, and their keys have five digits.
 PRIORITY_MAX = 2**16 - 1

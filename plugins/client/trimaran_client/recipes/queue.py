@@ -8,17 +8,14 @@ Source: etcd client/v3/experimental/recipes/queue.go, key.go.
 from __future__ import annotations
 
 from datetime import timedelta
-from typing import TYPE_CHECKING
 
+from trimaran_client.client import Client
 from trimaran_client.durations import seconds
 from trimaran_client.recipes.taking import QueuedValues
 from trimaran_client.recipes.taking import QueueEmpty as QueueEmpty
 from trimaran_client.requests import Key, KeyLike, Put, encode_key
 from trimaran_client.system import SYSTEM
 from trimaran_client.timeouts import one_call
-
-if TYPE_CHECKING:
-    from trimaran_client.client import Client
 
 
 class Queue:

@@ -12,10 +12,10 @@ from datetime import timedelta
 from types import TracebackType
 
 from trimaran_client.durations import seconds
-from trimaran_client.recipes.claim import Claim, enter_unique
-from trimaran_client.recipes.deadline import waiting_for
-from trimaran_client.recipes.mutex import LockLost
-from trimaran_client.recipes.session import Session
+from trimaran_client.locks.claim import Claim, enter_unique
+from trimaran_client.locks.deadline import waiting_for
+from trimaran_client.locks.mutex import LockLost
+from trimaran_client.locks.session import BaseSession
 from trimaran_client.requests import KeyLike, encode_key
 
 
@@ -25,7 +25,7 @@ class RWMutex:
     A read lock cannot become a write lock, or the reverse: a task that holds one and waits for the other waits forever.
     """
 
-    def __init__(self, session: Session, name: KeyLike) -> None:
+    def __init__(self, session: BaseSession, name: KeyLike) -> None:
         self.session = session
         self._prefix = encode_key(name) + b"/"
 
@@ -44,7 +44,7 @@ class Hold:
     Gives the Claim: `held`, `lost`, `wait_lost()`, `check()`, `cancel_on_loss()`.
     """
 
-    def __init__(self, session: Session, prefix: bytes, kind: str, timeout_s: float | None) -> None:
+    def __init__(self, session: BaseSession, prefix: bytes, kind: str, timeout_s: float | None) -> None:
         self._session = session
         self._prefix = prefix
         self._kind = kind

@@ -8,23 +8,20 @@ from __future__ import annotations
 
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING
 
 import anyio
 import anyio.lowlevel
 
 from trimaran.api.errors import ApiError, DeadlineExceeded
+from trimaran_client.client import Client
 from trimaran_client.detached import check_not_abandoned, clean_up, detached, start_clean_up, undo_if_missed
+from trimaran_client.locks.deadline import responding_within, wait_end
+from trimaran_client.locks.waiting import read_again, until_put_under
 from trimaran_client.log_relay import LOG
 from trimaran_client.outage import RETRY_S, is_inconclusive, until_known
-from trimaran_client.recipes.deadline import responding_within, wait_end
-from trimaran_client.recipes.waiting import read_again, until_put_under
 from trimaran_client.requests import Compare, Delete, Get, Key, Put, SortBy, prefix_bounds
 from trimaran_client.timeouts import GRACE_S, CallTimeout, WaitOver, left_s, one_call
 from trimaran_client.values import KeyValue
-
-if TYPE_CHECKING:
-    from trimaran_client.client import Client
 
 
 class QueueEmpty(Exception):

@@ -17,6 +17,7 @@ from trimaran.api.errors import ApiError
 from trimaran.api.expiring_put import EXPIRING_PUT
 from trimaran_client import wire
 from trimaran_client.backend import CALL_METADATA, Backend, ResponseStream, Stage, View, WatchStream
+from trimaran_client.client import Client
 from trimaran_client.expiring_rpc import (
     ExpiringPut,
     ExpiringResult,
@@ -28,7 +29,6 @@ from trimaran_client.values import KeyValue, OpResult, WatchBatch
 if TYPE_CHECKING:
     from opentelemetry.trace import Span, Tracer, TracerProvider
 
-    from trimaran_client.client import Client
 
 T = TypeVar("T")
 Stream = TypeVar("Stream", bound=ResponseStream | WatchStream)
@@ -41,8 +41,6 @@ def traced(client: Client, provider: TracerProvider | None = None) -> Client:
     Raises ImportError if OpenTelemetry is not installed; the extra `otel` installs it.
     """
     from opentelemetry.trace import get_tracer
-
-    from trimaran_client.client import Client
 
     return Client(TracedBackend(client.backend, get_tracer("trimaran", tracer_provider=provider)))
 

@@ -14,17 +14,15 @@ import math
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass
 from enum import Enum
-from typing import TYPE_CHECKING, TypeVar
+from typing import TypeVar
 
 import anyio
 
 from trimaran.api.errors import Compacted, DeadlineExceeded
+from trimaran_client.client import Client
 from trimaran_client.requests import Compare, Delete, Get, Key, KeyLike, Put, encode_key, fresh
 from trimaran_client.system import SYSTEM
 from trimaran_client.values import KeyValue, RangePage, TxnResult
-
-if TYPE_CHECKING:
-    from trimaran_client.client import Client
 
 T = TypeVar("T")
 

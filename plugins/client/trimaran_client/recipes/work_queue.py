@@ -15,30 +15,27 @@ from dataclasses import dataclass
 from datetime import timedelta
 from functools import partial
 from types import TracebackType
-from typing import TYPE_CHECKING, Final, NamedTuple, cast
+from typing import Final, NamedTuple, cast
 
 import anyio
 import anyio.lowlevel
 
 from trimaran.api.errors import ApiError, LeaseNotFound
+from trimaran_client.client import Client, Session
 from trimaran_client.detached import Missed, check_not_abandoned, clean_up, detached, start_clean_up
 from trimaran_client.durations import seconds, whole_seconds
 from trimaran_client.lifetime import Lifetime
+from trimaran_client.locks.deadline import responding_within
+from trimaran_client.locks.session import BaseSession
 from trimaran_client.outage import is_outage, retry_during_outage
-from trimaran_client.recipes.deadline import responding_within
 from trimaran_client.recipes.job import Job, claim_job, uncount_attempt
 from trimaran_client.recipes.job_keys import CLOCK_SKEW_S, QueueKeys, RetryPolicy, Waiting
 from trimaran_client.recipes.queue import QueueEmpty
-from trimaran_client.recipes.session import Session
 from trimaran_client.requests import Delete, Get, Key, KeyLike, Put, encode_key, prefix_bounds
 from trimaran_client.system import SYSTEM
 from trimaran_client.timeouts import CLEAN_UP_S, GRACE_S, left_s, one_call, shared_deadline
 from trimaran_client.values import EventKind, RangePage, WatchCompacted
 from trimaran_client.watching import outlasting
-
-if TYPE_CHECKING:
-    from trimaran_client.client import Client
-
 
 #: How long a dead consumer keeps its job.
 JOB_TTL_S: Final = 10
@@ -274,7 +271,7 @@ class Delivery:
         if job is not None:
             await self._give_back(job.session, job.key.removeprefix(self._keys.claims))
 
-    async def _give_back(self, session: Session, job_id: bytes | None) -> None:
+    async def _give_back(self, session: BaseSession, job_id: bytes | None) -> None:
         """The consumer has not seen the job. Closing the session ends its claim, even one that is applied late."""
         try:
             if job_id is not None:
@@ -283,7 +280,7 @@ class Delivery:
         finally:
             await self._close(session, None)
 
-    async def _close(self, session: Session, error: BaseException | None) -> None:
+    async def _close(self, session: BaseSession, error: BaseException | None) -> None:
         try:
             await session.__aexit__(type(error) if error else None, error, None)
         except ApiError as failed:

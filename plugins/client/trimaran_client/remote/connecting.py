@@ -28,8 +28,8 @@ from trimaran_client.remote.endpoint import ServerEndpoint, parse_endpoint
 from trimaran_client.remote.renewals import RemoteRenewals
 from trimaran_client.remote.reopening import Reopening
 from trimaran_client.remote.tokens import ClientToken
+from trimaran_client.remote.visits import Visits
 from trimaran_client.remote.watches import Watches
-from trimaran_client.shared.visits import Visits
 from trimaran_client.system import SYSTEM
 from trimaran_client.tasks import Tasks
 from trimaran_client.timeouts import TIMEOUT_S

@@ -3,10 +3,9 @@
 One process, the *host*, runs the node: a background process (trimaran_host), or `trimaran serve`. All others are ordinary
 clients on a Unix socket. Each module imports only those above it:
 
-locks.py          file locks, which show who is alive
-visits.py         whether a client of the previous host is still running
 run_directory.py  the files through which the host and its clients find each other
 terms.py          the version and settings on which they agree
+notices.py        passes a host's warnings to its clients' logs
 settings.py       the settings, in a form that can be compared and sent
 plan.py           from the arguments of `open_store` to what a host needs
 launch.py         starts a host

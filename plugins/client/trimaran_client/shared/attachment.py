@@ -26,12 +26,12 @@ import anyio
 from trimaran.disk.datadir import LOCK, is_open_here
 from trimaran.failures import StartupError
 from trimaran.hooks.storage import StorageError, StorageLockedError
+from trimaran_client.file_locks import is_locked
 from trimaran_client.log_relay import LOG
 from trimaran_client.remote.endpoint import ServerEndpoint, request_socket
 from trimaran_client.remote.failures import DialFailed
 from trimaran_client.remote.retrying import Backoff
 from trimaran_client.shared.launch import launch
-from trimaran_client.shared.locks import is_locked
 from trimaran_client.shared.plan import Plan
 from trimaran_client.shared.run_directory import ClientFile, RunDirectory
 from trimaran_client.shared.terms import StoreConflictError, read_terms, write_terms

@@ -22,7 +22,7 @@ import anyio
 import trimaran
 from trimaran.disk.forks import release_in_children
 from trimaran.failures import StartupError
-from trimaran_client.shared.locks import NO_FORK, LockFile
+from trimaran_client.file_locks import NO_FORK, LockFile
 from trimaran_client.shared.plan import Plan
 from trimaran_client.shared.run_directory import RunDirectory
 from trimaran_client.system import NO_SIGNAL

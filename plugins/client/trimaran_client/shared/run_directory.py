@@ -26,9 +26,9 @@ from typing import Final
 
 from trimaran.disk.datadir import check_no_etcd, check_no_failed_restore, is_used, make_dirs
 from trimaran.hooks.storage import StorageError
+from trimaran_client.file_locks import NO_FORK, LockFile, is_locked, local_lock_option
 from trimaran_client.log_relay import LOG
 from trimaran_client.remote.endpoint import DIRECTORY_SOCKET
-from trimaran_client.shared.locks import NO_FORK, LockFile, is_locked, local_lock_option
 from trimaran_support.socket_paths import socket_address
 
 _CLIENT: Final = "client-"

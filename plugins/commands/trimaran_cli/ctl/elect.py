@@ -14,7 +14,7 @@ from trimaran_cli.ctl.holding import show_key
 from trimaran_cli.ctl.printer import emit
 from trimaran_cli.ctl.printer_keys import in_hex
 from trimaran_cli.ctl.session import run, until_signal
-from trimaran_client.recipes.session import Session
+from trimaran_client.client import Session
 from trimaran_client.remote.connecting import RemoteClient
 
 

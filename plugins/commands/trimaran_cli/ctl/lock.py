@@ -17,8 +17,8 @@ from trimaran_cli.ctl.flags import Settings, command
 from trimaran_cli.ctl.holding import show_key
 from trimaran_cli.ctl.session import run, until_signal
 from trimaran_cli.ctl.values import Int64
-from trimaran_client.recipes.mutex import Mutex
-from trimaran_client.recipes.session import Session
+from trimaran_client.client import Session
+from trimaran_client.locks.mutex import Mutex
 from trimaran_client.remote.connecting import RemoteClient
 
 

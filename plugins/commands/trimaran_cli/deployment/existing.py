@@ -23,7 +23,7 @@ from trimaran.hooks.order import AwayError
 from trimaran.hooks.transport import TransportPlugin, scheme_of
 from trimaran_cli.deployment.directory import members_in, require_complete, require_no_copy
 from trimaran_cli.deployment.plan import CONFIG_FILE, HOSTS_FOLDER, LOG_FILE, PROFILE
-from trimaran_client.shared.locks import LockFile, is_locked
+from trimaran_client.file_locks import LockFile, is_locked
 from trimaran_settings.config_file import MARKS, REMOVAL_MARK, RESTORE_MARK, read_config_file
 from trimaran_settings.keywords import resolve
 from trimaran_support.text import text_of

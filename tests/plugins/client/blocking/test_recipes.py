@@ -29,11 +29,11 @@ from trimaran_client.blocking.recipes import (
     stm_blocking,
 )
 from trimaran_client.blocking.sessions import BlockingRWMutex
+from trimaran_client.locks.mutex import LockLost
+from trimaran_client.locks.session import SessionLost
 from trimaran_client.recipes import SnapshotProgress, snapshot_status
 from trimaran_client.recipes.barrier import BarrierHeld
-from trimaran_client.recipes.mutex import LockLost
 from trimaran_client.recipes.naming import Added, Deleted, Endpoint
-from trimaran_client.recipes.session import SessionLost
 from trimaran_client.recipes.transactional import TooManyConflicts
 
 

@@ -19,7 +19,7 @@ import trimaran
 from tests.plugins.client.blocking.ends import in_thread, nothing_pending, until
 from tests.plugins.client.ends import SOON_S
 from trimaran import recipes
-from trimaran_client.crossing import Inbox
+from trimaran_client.threads.crossing import Inbox
 
 pytestmark = pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
 

@@ -12,9 +12,9 @@ from tests.plugins.client.ends import End
 from tests.plugins.client.recipes.several import clients, keys, until_keys
 from trimaran_client import Client, Compare, Op, Put, Txn, TxnResult
 from trimaran_client.backend import View
+from trimaran_client.client import Session
 from trimaran_client.recipes.barrier import Barrier, BarrierHeld
 from trimaran_client.recipes.double_barrier import BarrierFull, DoubleBarrier, PlaceLost
-from trimaran_client.recipes.session import Session
 
 pytestmark = pytest.mark.anyio
 

@@ -10,7 +10,7 @@ from tests.plugins.client.ends import End
 from tests.plugins.client.recipes.several import SHORTEST_TTL_S, clients, completed_reads, keys, until_keys
 from trimaran.api import errors
 from trimaran_client import Client, Delete, Put
-from trimaran_client.recipes.election import Leader, LeadershipLost
+from trimaran_client.locks.election import Leader, LeadershipLost
 
 pytestmark = pytest.mark.anyio
 

@@ -10,7 +10,7 @@ import anyio
 import pytest
 
 from trimaran.recipes import LockLost, SessionLost
-from trimaran_client.recipes.loss import Loss
+from trimaran_client.locks.loss import Loss
 
 
 def in_asyncio(test):

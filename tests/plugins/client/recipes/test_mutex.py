@@ -12,9 +12,9 @@ import pytest
 from tests.plugins.client.ends import SOON_S, End
 from tests.plugins.client.recipes.several import SHORTEST_TTL_S, clients, keys, until_keys
 from trimaran_client import Client, Delete, EventKind, Key, Put
-from trimaran_client.recipes.claim import enter
-from trimaran_client.recipes.mutex import LockLost, Mutex
-from trimaran_client.recipes.session import SessionLost
+from trimaran_client.locks.claim import enter
+from trimaran_client.locks.mutex import LockLost, Mutex
+from trimaran_client.locks.session import SessionLost
 
 pytestmark = pytest.mark.anyio
 

@@ -7,7 +7,7 @@ from trimaran import errors, recipes
 from trimaran_client import Client
 from trimaran_client.backend import View
 from trimaran_client.detached import finish_detached
-from trimaran_client.recipes.prefix_feed import PrefixFeed
+from trimaran_client.following.prefix_feed import PrefixFeed
 
 pytestmark = pytest.mark.anyio
 

@@ -8,7 +8,7 @@ import pytest
 from tests.plugins.client.ends import End
 from tests.plugins.client.recipes.several import clients, keys, until_keys
 from trimaran_client import Client, Put
-from trimaran_client.recipes.mutex import LockLost
+from trimaran_client.locks.mutex import LockLost
 from trimaran_client.recipes.rwmutex import RWMutex
 
 pytestmark = pytest.mark.anyio

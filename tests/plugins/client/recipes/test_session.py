@@ -9,8 +9,9 @@ from tests.plugins.client.ends import End
 from tests.plugins.client.recipes.several import SHORTEST_TTL_S, clients, until_keys
 from trimaran.api import errors
 from trimaran_client import EventKind, LeaseLost
-from trimaran_client.recipes.mutex import LockLost
-from trimaran_client.recipes.session import Session, SessionLost
+from trimaran_client.client import Session
+from trimaran_client.locks.mutex import LockLost
+from trimaran_client.locks.session import SessionLost
 
 pytestmark = pytest.mark.anyio
 

@@ -7,8 +7,8 @@ import pytest
 
 from tests.plugins.client.ends import End
 from tests.plugins.client.recipes.several import clients, completed_reads
+from trimaran_client.locks.waiting import until_deleted, until_first, until_put, until_put_under
 from trimaran_client.recipes.leasing_kv import leasing
-from trimaran_client.recipes.waiting import until_deleted, until_first, until_put, until_put_under
 
 pytestmark = pytest.mark.anyio
 

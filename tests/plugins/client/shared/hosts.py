@@ -11,7 +11,7 @@ from textwrap import dedent
 
 from tests.plugins.client.embedded.programs import DEADLINE_S
 from tests.servers import child_environment
-from trimaran_client.shared.locks import is_locked
+from trimaran_client.file_locks import is_locked
 from trimaran_client.shared.run_directory import RunDirectory
 
 

@@ -10,8 +10,8 @@ from typing import Any, Final
 
 from trimaran.api.errors import ElectionNoLeader
 from trimaran.mvcc.revision import Revision
+from trimaran_client.client import Session
 from trimaran_client.recipes.rwmutex import RWMutex
-from trimaran_client.recipes.session import Session
 from trimaran_testing.sim.programs.program import Program
 from trimaran_testing.sim.programs.tasks import within
 from trimaran_testing.sim.programs.truth import Truth, is_slice, value_of

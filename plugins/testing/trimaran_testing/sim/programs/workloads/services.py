@@ -8,8 +8,7 @@ from typing import Final
 
 from trimaran.api import messages as pb
 from trimaran.api.errors import DeadlineExceeded
-from trimaran_client.client import Client
-from trimaran_client.recipes.session import Session
+from trimaran_client.client import Client, Session
 from trimaran_client.requests import Key
 from trimaran_testing.sim.programs.program import RECOVERY_US, Program
 from trimaran_testing.sim.programs.workloads.holders import Holder, holding, work

@@ -9,7 +9,7 @@ from typing import Any, Final, Self
 
 import anyio
 
-from trimaran_client.recipes.session import Session
+from trimaran_client.client import Session
 from trimaran_testing.sim.loop import SECOND_US
 from trimaran_testing.sim.programs.plan import NOTICED_US, name_of
 from trimaran_testing.sim.programs.program import RECOVERY_US, Outcome, Program

@@ -13,7 +13,7 @@ from contextlib import contextmanager, nullcontext
 import anyio
 
 from trimaran.api.errors import ApiError
-from trimaran_client.recipes.cancelling import cancellable_once
+from trimaran_client.locks.cancelling import cancellable_once
 from trimaran_client.tasks import in_asyncio_task
 
 

@@ -22,13 +22,10 @@ from trimaran.api.errors import ApiError
 from trimaran_client.detached import undo_if_missed
 from trimaran_client.durations import seconds
 from trimaran_client.lifetime import NotOpen
-from trimaran_client.recipes.claim import Claim, enter
-from trimaran_client.recipes.deadline import responding_within, waiting_for
-from trimaran_client.recipes.session import TTL_S, Session
+from trimaran_client.locks.claim import Claim, enter
+from trimaran_client.locks.deadline import responding_within, waiting_for
+from trimaran_client.locks.session import TTL_S, BaseSession, SessionClient
 from trimaran_client.requests import Compare, KeyLike, encode_key
-
-if TYPE_CHECKING:
-    from trimaran_client.client import Client
 
 
 class LockLost(ApiError):
@@ -43,7 +40,7 @@ class Mutex:
     Not reentrant. Tasks that compete for a lock need a session each.
     """
 
-    def __init__(self, session: Session, name: KeyLike) -> None:
+    def __init__(self, session: BaseSession, name: KeyLike) -> None:
         self.session = session
         self._prefix = encode_key(name) + b"/"
         self._claim: Claim | None = None
@@ -171,14 +168,14 @@ class OwnSessionMutex:
 
     def __init__(
         self,
-        client: Client,
+        client: SessionClient,
         name: KeyLike,
         *,
         ttl_s: int | timedelta = TTL_S,
         timeout_s: float | timedelta | None = None,
     ) -> None:
-        self._session = Session(client, ttl_s=ttl_s)
-        self._mutex = self._session.lock(name)
+        self._session = client.session(ttl_s=ttl_s)
+        self._mutex = Mutex(self._session, name)
         self._timeout_s = seconds(timeout_s)
 
     async def __aenter__(self) -> Mutex:

@@ -9,17 +9,14 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Iterator
 from contextlib import AbstractContextManager, asynccontextmanager, contextmanager, nullcontext
 from math import inf
-from typing import TYPE_CHECKING
 
 import anyio
 
 from trimaran.api.errors import ApiError
+from trimaran_client.base_client import BaseClient
 from trimaran_client.outage import is_outage
 from trimaran_client.requests import Get, prefix_bounds
 from trimaran_client.timeouts import GRACE_S, WAIT_DEADLINE_S_MIN, CallTimeout, WaitOver, deadline, left_s
-
-if TYPE_CHECKING:
-    from trimaran_client.client import Client
 
 
 def first_of(prefix: bytes) -> Get:
@@ -52,7 +49,7 @@ def waiting_until(ends_at: float) -> Iterator[None]:
 
 
 @asynccontextmanager
-async def waiting_for(timeout_s: float | None, what: str, client: Client, prefix: bytes) -> AsyncIterator[float]:
+async def waiting_for(timeout_s: float | None, what: str, client: BaseClient, prefix: bytes) -> AsyncIterator[float]:
     """Gives the time for `waiting_until`, and turns WaitOver into a TimeoutError that names the holder.
 
     `what` begins the message: "lock jobs was not acquired". The holder has the first key under `prefix`. If the cluster
@@ -75,7 +72,7 @@ async def waiting_for(timeout_s: float | None, what: str, client: Client, prefix
     raise TimeoutError(f"{what} within {timeout_s:g} s{holder}")
 
 
-async def _holder(client: Client, prefix: bytes) -> str:
+async def _holder(client: BaseClient, prefix: bytes) -> str:
     for first in await client.request(first_of(prefix)):
         value = f" ({first.value.decode(errors='backslashreplace')})" if first.value else ""
         return f": lease {first.lease:x}{value} has held it since revision {first.create_revision}"

@@ -17,7 +17,7 @@ from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from functools import partial
 from math import inf
-from typing import TYPE_CHECKING, TypeVar
+from typing import TypeVar
 
 import anyio
 import anyio.lowlevel
@@ -25,18 +25,15 @@ import anyio.lowlevel
 from trimaran.api.errors import ApiError, LeaseNotFound
 from trimaran_client.detached import check_not_abandoned, clean_up, detached
 from trimaran_client.lifetime import NotOpen
+from trimaran_client.locks.deadline import first_of
+from trimaran_client.locks.loss import Loss
+from trimaran_client.locks.session import BaseSession, SessionLost
+from trimaran_client.locks.waiting import read_again, until_deleted, until_first
 from trimaran_client.outage import is_outage, until_known
-from trimaran_client.recipes.deadline import first_of
-from trimaran_client.recipes.loss import Loss
-from trimaran_client.recipes.session import SessionLost
-from trimaran_client.recipes.waiting import read_again, until_deleted, until_first
 from trimaran_client.requests import Compare, Delete, Get, Key, Op, Put, SortBy, Txn
 from trimaran_client.system import SYSTEM
 from trimaran_client.timeouts import left_s, one_call
 from trimaran_client.values import KeyValue, RangePage, TxnResult
-
-if TYPE_CHECKING:
-    from trimaran_client.recipes.session import Session
 
 T = TypeVar("T")
 
@@ -45,7 +42,7 @@ class Claim:
     """A place in a queue. `lost_error` is the error class for its loss, `what` its name in error messages."""
 
     def __init__(
-        self, session: Session, key: bytes, create_revision: int, lost_error: type[ApiError], what: str
+        self, session: BaseSession, key: bytes, create_revision: int, lost_error: type[ApiError], what: str
     ) -> None:
         self.session = session
         self.key = key
@@ -172,7 +169,13 @@ class Entered:
 
 
 async def enter(
-    session: Session, prefix: bytes, value: bytes, lost_error: type[ApiError], what: str, *, only_first: bool = False
+    session: BaseSession,
+    prefix: bytes,
+    value: bytes,
+    lost_error: type[ApiError],
+    what: str,
+    *,
+    only_first: bool = False,
 ) -> Entered | None:
     """Queue under `prefix`, with the same key as Go's clients: the lease's id in hex. An existing key is reused.
 
@@ -193,14 +196,14 @@ async def enter(
     return await _create(session, key, request, claim)
 
 
-async def enter_unique(session: Session, prefix: bytes, lost_error: type[ApiError], what: str) -> Claim:
+async def enter_unique(session: BaseSession, prefix: bytes, lost_error: type[ApiError], what: str) -> Claim:
     """Queue under `prefix` with a unique key, the time in nanoseconds. A session may have several."""
     claim, _ = await enter_unique_and_read(session, prefix, lost_error, what, ())
     return claim
 
 
 async def enter_unique_and_read(
-    session: Session, prefix: bytes, lost_error: type[ApiError], what: str, reads: tuple[Get, ...]
+    session: BaseSession, prefix: bytes, lost_error: type[ApiError], what: str, reads: tuple[Get, ...]
 ) -> tuple[Claim, TxnResult | None]:
     """Like `enter_unique`, in a transaction that ends with `reads`. Its result is None if the response was lost."""
     while True:
@@ -213,7 +216,7 @@ async def enter_unique_and_read(
 
 
 def _unique_claim(
-    session: Session, key: bytes, lost_error: type[ApiError], what: str, result: TxnResult
+    session: BaseSession, key: bytes, lost_error: type[ApiError], what: str, result: TxnResult
 ) -> tuple[Claim, TxnResult | None] | None:
     revision = _own_revision(result, session.lease_id)
     if not revision:
@@ -221,7 +224,7 @@ def _unique_claim(
     return Claim(session, key, revision, lost_error, what), result or None
 
 
-async def _create(session: Session, key: bytes, request: Txn, claim: Callable[[TxnResult], T | None]) -> T | None:
+async def _create(session: BaseSession, key: bytes, request: Txn, claim: Callable[[TxnResult], T | None]) -> T | None:
     """`request` creates the key or else reads it, and `claim` takes the result. If this fails, no key remains."""
     await anyio.lowlevel.checkpoint_if_cancelled()
     session.check()
@@ -247,7 +250,7 @@ async def _create(session: Session, key: bytes, request: Txn, claim: Callable[[T
     return made
 
 
-async def _send(session: Session, key: bytes, lease_id: int, request: Txn) -> TxnResult:
+async def _send(session: BaseSession, key: bytes, lease_id: int, request: Txn) -> TxnResult:
     """Repeat the request until its result is known. The key is busy until that is returned or undone."""
     backend, leftovers = session.client.backend, session.leftovers
     free = leftovers.occupy(key)

@@ -11,32 +11,26 @@ Source: etcd client/v3/concurrency/session.go (behaviour).
 
 from __future__ import annotations
 
+from abc import abstractmethod
 from collections.abc import Awaitable, Callable, Coroutine
-from contextlib import AbstractContextManager, nullcontext, suppress
+from contextlib import AbstractContextManager, suppress
 from datetime import timedelta
 from functools import partial
 from types import TracebackType
-from typing import TYPE_CHECKING, Any
+from typing import Any, Protocol, Self
 
 import anyio
 
 from trimaran.api.errors import ApiError, LeaseNotFound
+from trimaran_client.base_client import BaseClient
 from trimaran_client.detached import start_clean_up
 from trimaran_client.leasing import HeldLease, LeaseLost
 from trimaran_client.lifetime import Lifetime
+from trimaran_client.locks.leftovers import Leftovers
+from trimaran_client.locks.loss import Loss
 from trimaran_client.outage import RETRY_S, retry_during_outage
-from trimaran_client.recipes.leftovers import Leftovers
-from trimaran_client.recipes.loss import Loss
 from trimaran_client.tasks import Tasks
 from trimaran_client.timeouts import shared_deadline
-
-if TYPE_CHECKING:
-    from trimaran_client.client import Client
-    from trimaran_client.recipes.claim import Claim
-    from trimaran_client.recipes.election import Election
-    from trimaran_client.recipes.mutex import Mutex
-    from trimaran_client.recipes.semaphore import Permit
-    from trimaran_client.requests import KeyLike
 
 #: etcd's default for a session.
 TTL_S = 60
@@ -49,28 +43,29 @@ class SessionLost(LeaseLost):
     """
 
 
-class Session:
-    """`async with client.session(ttl_s=60) as session:`, then `session.lock(...)` or puts with `session.lease_id`.
+class Dependent(Protocol):
+    """The part of a Claim that its session needs."""
 
-    With `lease_id`, the session uses an existing lease, for example from the program's last run, with that lease's TTL.
-    Raises LeaseNotFound if it no longer exists. Exiting the block revokes the lease, which deletes all its keys.
+    key: bytes
 
-    If another client revokes the lease, the session notices at the next renewal, within a third of the TTL; its locks
-    and leaderships notice immediately. A lost session stays lost, even after the cluster recovers: see `restart`.
-    """
+    def session_lost(self, text: str) -> None: ...
 
-    def __init__(self, client: Client, *, ttl_s: int | timedelta = TTL_S, lease_id: int = 0) -> None:
+
+class BaseSession:
+    """The part of `Session` that locks and elections are built from."""
+
+    def __init__(self, client: BaseClient, *, ttl_s: int | timedelta = TTL_S, lease_id: int = 0) -> None:
         self._client = client
         self.orphaned = False
         self._lease = HeldLease(client.backend, ttl_s, lease_id, revoke=True, existing=lease_id != 0)
         self._loss = Loss(SessionLost, self.expired)
         self._tasks = Tasks()
         self._lifetime = Lifetime("session", "client.session(ttl_s=...)")
-        self._claims: dict[bytes, Claim | None] = {}
+        self._claims: dict[bytes, Dependent | None] = {}
         self.leftovers = Leftovers(client, self._tasks, self._claims)
         self._restarting = anyio.Lock()
 
-    async def __aenter__(self) -> Session:
+    async def __aenter__(self) -> Self:
         with self._lifetime.opening():
             await self._lease.__aenter__()
         self._tasks.start_soon(self._notice, self._lease)
@@ -89,13 +84,13 @@ class Session:
             await self._lease.__aexit__(kind, error, trace)
 
     @property
-    def client(self) -> Client:
+    def client(self) -> BaseClient:
         """The session's client. Raises ForkedClient in a forked child, so that the child cannot release its parent's locks."""
         self._lifetime.check_owner()
         return self._client
 
     @client.setter
-    def client(self, client: Client) -> None:
+    def client(self, client: BaseClient) -> None:
         self._client = client
 
     @property
@@ -182,26 +177,6 @@ class Session:
         ask = partial(self.client.lease_time_to_live, lease_id)
         return (await retry_during_outage(self.client.backend, ask)).exists
 
-    # -- locks and elections
-
-    def lock(self, name: KeyLike) -> Mutex:
-        """A lock for this session: `async with session.lock("jobs"):`, or `acquire` and `release`."""
-        from trimaran_client.recipes.mutex import Mutex
-
-        return Mutex(self, name)
-
-    def semaphore(self, name: KeyLike, limit: int, *, timeout_s: float | timedelta | None = None) -> Permit:
-        """One of `limit` permits, for a block: `async with session.semaphore("exports", 3):`. A session may hold several."""
-        from trimaran_client.recipes.semaphore import Permit
-
-        return Permit(nullcontext(self), name, limit, timeout_s)
-
-    def election(self, name: KeyLike) -> Election:
-        """An election in which this session can campaign."""
-        from trimaran_client.recipes.election import Election
-
-        return Election(self.client, name, session=self)
-
     # -- for the other recipes
 
     def reserve(self, key: bytes) -> None:
@@ -214,7 +189,7 @@ class Session:
             )
         self._claims[key] = None
 
-    def add(self, claim: Claim, watch: Callable[[], Coroutine[Any, Any, None]]) -> None:
+    def add(self, claim: Dependent, watch: Callable[[], Coroutine[Any, Any, None]]) -> None:
         """Run `watch` until the block ends. If the session is lost, `claim` is notified."""
         self._lifetime.check()
         self._claims[claim.key] = claim
@@ -283,3 +258,10 @@ class Session:
             why = self._gone
         if lease is self._lease:  # not replaced since
             self._lose(why)
+
+
+class SessionClient(BaseClient):
+    """A client for recipes that open sessions of their own."""
+
+    @abstractmethod
+    def session(self, *, ttl_s: int | timedelta = TTL_S) -> BaseSession: ...

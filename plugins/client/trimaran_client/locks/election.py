@@ -14,23 +14,19 @@ from contextlib import AbstractContextManager
 from dataclasses import dataclass, replace
 from datetime import timedelta
 from types import TracebackType
-from typing import TYPE_CHECKING
 
 import anyio
 
 from trimaran.api.errors import Compacted, ElectionNoLeader, ElectionNotLeader, FutureRev
 from trimaran_client.durations import seconds, whole_seconds
-from trimaran_client.recipes.claim import Claim, enter
-from trimaran_client.recipes.deadline import first_of, responding_within, waiting_for
-from trimaran_client.recipes.session import TTL_S, Session
-from trimaran_client.recipes.waiting import read_again
+from trimaran_client.locks.claim import Claim, enter
+from trimaran_client.locks.deadline import first_of, responding_within, waiting_for
+from trimaran_client.locks.session import TTL_S, BaseSession, SessionClient
+from trimaran_client.locks.waiting import read_again
 from trimaran_client.requests import Compare, KeyLike, Put, encode_key
 from trimaran_client.timeouts import one_call
 from trimaran_client.values import EventKind, KeyValue
 from trimaran_client.watching import outlasting
-
-if TYPE_CHECKING:
-    from trimaran_client.client import Client
 
 
 class LeadershipLost(ElectionNotLeader):
@@ -56,7 +52,7 @@ class Leader:
 class Election:
     """`async with client.election("db").campaign(b"me") as leadership:`; others call `leader()` or `observe()`."""
 
-    def __init__(self, client: Client, name: KeyLike, *, session: Session | None = None) -> None:
+    def __init__(self, client: SessionClient, name: KeyLike, *, session: BaseSession | None = None) -> None:
         self.client = client
         self.session = session
         self.prefix = encode_key(name) + b"/"
@@ -126,7 +122,7 @@ class Leadership:
         await self._claim.end_block(error)
 
     @property
-    def session(self) -> Session:
+    def session(self) -> BaseSession:
         return self._claim.session
 
     @property
@@ -169,7 +165,7 @@ class Campaign:
         self._value = value
         self._timeout_s = timeout_s
         self._fencing_token = fencing_token
-        self._own = Session(election.client, ttl_s=ttl_s) if election.session is None else None
+        self._own = election.client.session(ttl_s=ttl_s) if election.session is None else None
         self._leadership: Leadership | None = None
 
     async def __aenter__(self) -> Leadership:
@@ -191,7 +187,7 @@ class Campaign:
         leaving = self._leadership.leave(error)
         await (leaving if self._own is None else self._own.close_after(leaving, error))
 
-    async def _lead(self, session: Session) -> Leadership:
+    async def _lead(self, session: BaseSession) -> Leadership:
         if self._value is None:
             with one_call(session.client.backend, "resume"):
                 self._leadership = await self._resume(session)
@@ -201,7 +197,7 @@ class Campaign:
                 self._leadership = await self._campaign(session, self._value, ends_at)
         return self._leadership
 
-    async def _campaign(self, session: Session, value: bytes, ends_at: float) -> Leadership:
+    async def _campaign(self, session: BaseSession, value: bytes, ends_at: float) -> Leadership:
         entered = await enter(session, self._election.prefix, value, LeadershipLost, self._election.what)
         assert entered is not None
         leadership = Leadership(entered.claim)
@@ -215,7 +211,7 @@ class Campaign:
             raise
         return leadership
 
-    async def _resume(self, session: Session) -> Leadership:
+    async def _resume(self, session: BaseSession) -> Leadership:
         """Reads the leader first, because a lease that no longer leads must not rejoin the queue."""
         prefix, what = self._election.prefix, self._election.what
         leader = await self._election.leader()
@@ -239,7 +235,7 @@ class Leaders:
     has its own watch, so there is nothing to close after a `break`. Cancelling a wait loses nothing.
     """
 
-    def __init__(self, client: Client, prefix: bytes) -> None:
+    def __init__(self, client: SessionClient, prefix: bytes) -> None:
         self._client = client
         self._prefix = prefix
         self._ready: deque[Leader] = deque()

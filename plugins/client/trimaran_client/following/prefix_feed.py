@@ -11,19 +11,16 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from types import TracebackType
-from typing import TYPE_CHECKING
 
 import anyio
 
 from trimaran.api.errors import ApiError, Compacted, FutureRev, StatusCode
 from trimaran_client.backend import Backend
+from trimaran_client.base_client import BaseClient
 from trimaran_client.outage import is_outage, retry_during_outage
 from trimaran_client.requests import KeyLike, encode_key
 from trimaran_client.values import Event, KeyValue
 from trimaran_client.watching import Watch, outlasting
-
-if TYPE_CHECKING:
-    from trimaran_client.client import Client
 
 PAGE_SIZE = 1_000
 
@@ -73,7 +70,7 @@ class PrefixFeed:
     """
 
     def __init__(
-        self, client: Client, prefix: KeyLike, *, page_size: int = PAGE_SIZE, size_bytes_max: int | None = None
+        self, client: BaseClient, prefix: KeyLike, *, page_size: int = PAGE_SIZE, size_bytes_max: int | None = None
     ) -> None:
         self.prefix = encode_key(prefix)
         self._client = client

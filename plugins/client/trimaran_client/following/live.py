@@ -2,18 +2,16 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, TypeVar
+from typing import TypeVar
 
+from trimaran_client.base_client import BaseClient
 from trimaran_client.codec import Codec, decoded
+from trimaran_client.following.follower import ValueFollower
+from trimaran_client.locks.waiting import read_again
 from trimaran_client.log_relay import LOG
-from trimaran_client.recipes.follower import ValueFollower
-from trimaran_client.recipes.waiting import read_again
 from trimaran_client.requests import Get, fresh
 from trimaran_client.values import EventKind, KeyValue, StoreReplaced, WatchCompacted
 from trimaran_client.watching import outlasting
-
-if TYPE_CHECKING:
-    from trimaran_client.client import Client
 
 V = TypeVar("V")
 
@@ -28,7 +26,7 @@ class Live(ValueFollower[V]):
 
     _value: V
 
-    def __init__(self, client: Client, key: bytes, codec: Codec[V], default: V | None) -> None:
+    def __init__(self, client: BaseClient, key: bytes, codec: Codec[V], default: V | None) -> None:
         super().__init__("live value", "view.live(key)")
         self._client = client
         self._key = key

@@ -15,11 +15,11 @@ from types import TracebackType
 
 from trimaran_client.durations import seconds
 from trimaran_client.lifetime import Lifetime
-from trimaran_client.recipes.claim import Claim, enter_unique
-from trimaran_client.recipes.deadline import responding_within, wait_end, waiting_until
-from trimaran_client.recipes.mutex import LockLost
-from trimaran_client.recipes.session import Session
-from trimaran_client.recipes.waiting import read_again
+from trimaran_client.locks.claim import Claim, enter_unique
+from trimaran_client.locks.deadline import responding_within, wait_end, waiting_until
+from trimaran_client.locks.mutex import LockLost
+from trimaran_client.locks.session import BaseSession
+from trimaran_client.locks.waiting import read_again
 from trimaran_client.requests import Get, KeyLike, encode_key, prefix_bounds
 from trimaran_client.timeouts import WaitOver, shared_deadline
 from trimaran_client.values import RangePage, WatchCompacted
@@ -34,7 +34,7 @@ class Permit:
 
     def __init__(
         self,
-        session: AbstractAsyncContextManager[Session],
+        session: AbstractAsyncContextManager[BaseSession],
         name: KeyLike,
         limit: int,
         timeout_s: float | timedelta | None,

@@ -7,10 +7,10 @@ from contextlib import AbstractAsyncContextManager, nullcontext
 from typing import Generic, Self, TypeVar
 
 from trimaran.api.errors import ApiError
+from trimaran_client.following.prefix_feed import TooLarge
 from trimaran_client.lifetime import Lifetime
 from trimaran_client.log_relay import LOG
-from trimaran_client.recipes.prefix_feed import TooLarge
-from trimaran_client.recipes.signal import Notifier
+from trimaran_client.notifier import Notifier
 from trimaran_client.tasks import Tasks
 
 T = TypeVar("T")

@@ -10,24 +10,21 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from math import inf
-from typing import TYPE_CHECKING
 
+from trimaran_client.base_client import BaseClient
+from trimaran_client.locks.deadline import waiting_until
 from trimaran_client.outage import retry_during_outage
-from trimaran_client.recipes.deadline import waiting_until
 from trimaran_client.requests import Get, SortBy, fresh, prefix_bounds
 from trimaran_client.values import KeyValue, RangePage, WatchCompacted
 from trimaran_client.watching import outlasting
 
-if TYPE_CHECKING:
-    from trimaran_client.client import Client
 
-
-async def read_again(client: Client, request: Get) -> RangePage:
+async def read_again(client: BaseClient, request: Get) -> RangePage:
     """A read in the course of a wait, which an outage must not end."""
     return await retry_during_outage(client.backend, partial(client.request, request))
 
 
-async def until_deleted(client: Client, kv: KeyValue, revision: int, ends_at: float = inf) -> None:
+async def until_deleted(client: BaseClient, kv: KeyValue, revision: int, ends_at: float = inf) -> None:
     """Wait until this key, read at `revision`, is deleted. A new key with the same name does not count."""
     with waiting_until(ends_at):
         while True:
@@ -43,7 +40,7 @@ async def until_deleted(client: Client, kv: KeyValue, revision: int, ends_at: fl
 
 
 async def until_first(
-    client: Client, prefix: bytes, revision: int, *, by: SortBy = "create_revision", ends_at: float = inf
+    client: BaseClient, prefix: bytes, revision: int, *, by: SortBy = "create_revision", ends_at: float = inf
 ) -> None:
     """Wait until no key under `prefix` is older than `revision`: waits for the key just before it, then checks again.
 
@@ -59,7 +56,7 @@ async def until_first(
         await until_deleted(client, page.kvs[0], page.revision, ends_at)
 
 
-async def until_put(client: Client, key: bytes, revision: int, ends_at: float = inf) -> int:
+async def until_put(client: BaseClient, key: bytes, revision: int, ends_at: float = inf) -> int:
     """Wait until the key is put at `revision` or later; returns the revision of the put."""
     with waiting_until(ends_at):
         while True:
@@ -73,7 +70,7 @@ async def until_put(client: Client, key: bytes, revision: int, ends_at: float = 
                 revision = page.revision + 1
 
 
-async def until_put_under(client: Client, prefix: bytes, revision: int, ends_at: float = inf) -> None:
+async def until_put_under(client: BaseClient, prefix: bytes, revision: int, ends_at: float = inf) -> None:
     """Wait until a key under `prefix` is put at `revision` or later. Also returns if compaction has hidden this."""
     with suppress(WatchCompacted), waiting_until(ends_at):
         async with outlasting(client.watch_prefix(prefix, start_revision=revision, deletes=False)) as watch:

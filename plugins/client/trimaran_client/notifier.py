@@ -1,4 +1,4 @@
-"""A signal: wakes up all tasks that wait for it; each then checks what has changed."""
+"""A notifier: wakes up all tasks that wait for it; each then checks what has changed."""
 
 from __future__ import annotations
 

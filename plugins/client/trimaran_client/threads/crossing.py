@@ -17,8 +17,8 @@ from typing import Generic, TypeVar
 
 import trio
 
-from trimaran_client.mailbox import Mailbox
 from trimaran_client.system import NO_SIGNAL
+from trimaran_client.threads.mailbox import Mailbox
 
 T = TypeVar("T")
 
@@ -94,7 +94,7 @@ class PortalCall(Outcome[T]):
     """An async function for the client's thread, where it runs in a copy of the caller's context.
 
     If the caller abandons it, it is cancelled, and `undo` gets its result if it completes anyway. `undo` is
-    cancelled from the start, so it must be a clean-up (detached.py). One that `is_clean_up` itself is started in any case.
+    cancelled from the start, so it must be a clean-up (../detached.py). One that `is_clean_up` itself is started in any case.
     One that `is_ordered` starts only after the calls that its thread has abandoned were cancelled or undone.
     """
 

@@ -10,9 +10,9 @@ import fcntl
 import os
 from pathlib import Path
 
+from trimaran_client.file_locks import NO_FORK, LockFile
 from trimaran_client.remote.endpoint import DIRECTORY_SOCKET, ServerEndpoint, is_directory
 from trimaran_client.remote.failures import DialFailed, describe_error
-from trimaran_client.shared.locks import NO_FORK, LockFile
 
 
 class Visits:

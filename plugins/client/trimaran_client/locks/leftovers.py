@@ -12,21 +12,19 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Container
 from functools import partial
-from typing import TYPE_CHECKING, TypeVar
+from typing import TypeVar
 
 import anyio
 import anyio.lowlevel
 
 from trimaran.api.errors import ApiError, Stopped
+from trimaran_client.base_client import BaseClient
+from trimaran_client.locks.waiting import read_again, until_put
 from trimaran_client.log_relay import LOG
+from trimaran_client.notifier import Notifier
 from trimaran_client.outage import is_inconclusive, retry_during_outage, until_known
-from trimaran_client.recipes.signal import Notifier
-from trimaran_client.recipes.waiting import read_again, until_put
 from trimaran_client.requests import Delete, Get, Key, fresh
 from trimaran_client.tasks import Starter
-
-if TYPE_CHECKING:
-    from trimaran_client.client import Client
 
 T = TypeVar("T")
 
@@ -34,7 +32,7 @@ T = TypeVar("T")
 class Leftovers:
     """For one lease, until `end`. `claimed` has the keys that claims hold or are creating; call `notify` when one goes."""
 
-    def __init__(self, client: Client, tasks: Starter, claimed: Container[bytes]) -> None:
+    def __init__(self, client: BaseClient, tasks: Starter, claimed: Container[bytes]) -> None:
         self._client = client
         self._tasks = tasks
         self._claimed = claimed
