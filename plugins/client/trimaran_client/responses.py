@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from types import TracebackType
 from typing import Generic, TypeVar
 
 import anyio
@@ -32,9 +31,7 @@ class Responses(Generic[M]):
             self._stream = await self._backend.stream(self._path, self._request, endpoint=self._endpoint)
         return self
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    async def __aexit__(self, *_: object) -> None:
         self._lifetime.close()
         await self._stream.close()
 

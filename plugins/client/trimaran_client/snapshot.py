@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from types import TracebackType
-
 import anyio
 
 from trimaran.api import messages as pb
@@ -62,9 +60,7 @@ class Snapshot:
         self.remaining_bytes = len(first.blob) + first.remaining_bytes
         self._first = first
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    async def __aexit__(self, *_: object) -> None:
         self._lifetime.close()
         await self._stream.close()
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from datetime import timedelta
-from types import TracebackType
 from typing import Generic, TypeVar
 
 from trimaran_client.base_client import BaseClient
@@ -39,10 +38,8 @@ class TypedWatch(Generic[V]):
         await self._watch.__aenter__()
         return self
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        await self._watch.__aexit__(kind, error, trace)
+    async def __aexit__(self, *_: object) -> None:
+        await self._watch.__aexit__()
 
     def __aiter__(self) -> TypedWatch[V]:
         return self

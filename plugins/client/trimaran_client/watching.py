@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 from contextlib import suppress
-from types import TracebackType
 
 from trimaran.api.errors import ApiError, Canceled, Repairing, Stopped, WatchCanceled
 from trimaran_client.backend import Backend, WatchStream
@@ -47,9 +46,7 @@ class Watch:
         self.next_revision = self.next_revision or self._stream.created_revision + 1
         return self
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    async def __aexit__(self, *_: object) -> None:
         self._lifetime.close()
         self._left = []
         with suppress(Stopped):  # the node has stopped, and the watch with it

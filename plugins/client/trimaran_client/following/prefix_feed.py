@@ -10,7 +10,6 @@ Between a PrefixContents and the result before it, the individual changes are no
 from __future__ import annotations
 
 from dataclasses import dataclass
-from types import TracebackType
 
 import anyio
 
@@ -84,9 +83,7 @@ class PrefixFeed:
     async def __aenter__(self) -> PrefixFeed:
         return self
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    async def __aexit__(self, *_: object) -> None:
         await self._unwatch()
 
     async def next(self) -> PrefixContents | Changes:

@@ -23,7 +23,6 @@ from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import replace
 from datetime import timedelta
-from types import TracebackType
 
 import anyio
 import anyio.lowlevel
@@ -291,9 +290,7 @@ class LeasingClient(Client):
             await self._session.open()
         return self
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    async def __aexit__(self, *_: object) -> None:
         self._session.lifetime.close()
         await self._session.close()
 

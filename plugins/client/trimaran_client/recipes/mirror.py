@@ -12,7 +12,6 @@ from collections import deque
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from itertools import groupby
-from types import TracebackType
 
 from trimaran.api.errors import ApiError
 from trimaran_client.batching import OPS_MAX, Batcher, is_too_large
@@ -121,13 +120,11 @@ class Copy:
         with self._lifetime.opening():
             return self
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    async def __aexit__(self, *_: object) -> None:
         self._lifetime.close()
         watch, self._watch = self._watch, None
         if watch is not None:
-            await watch.__aexit__(kind, error, trace)
+            await watch.__aexit__()
 
     def __aiter__(self) -> Copy:
         return self

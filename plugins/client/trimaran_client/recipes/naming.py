@@ -10,7 +10,7 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from types import MappingProxyType, TracebackType
+from types import MappingProxyType
 from typing import Any, TypeAlias
 
 from trimaran_client.client import Client
@@ -135,11 +135,9 @@ class EndpointWatch:
         with self._lifetime.opening():
             return self
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    async def __aexit__(self, *_: object) -> None:
         self._lifetime.close()
-        await self._following.__aexit__(kind, error, trace)
+        await self._following.__aexit__()
 
     def __aiter__(self) -> EndpointWatch:
         return self

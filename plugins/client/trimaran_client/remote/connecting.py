@@ -7,7 +7,6 @@ from collections.abc import Iterable, Mapping, Sequence
 from copy import copy
 from dataclasses import replace
 from datetime import timedelta
-from types import TracebackType
 from typing import Self
 
 import anyio
@@ -238,16 +237,14 @@ class connect(Opening[RemoteClient]):  # noqa: N801  # used as a function: `asyn
         try:
             if self._reject_old_cluster:
                 await reject_old(client)
-        except BaseException as error:
-            await self.__aexit__(type(error), error, error.__traceback__)
+        except BaseException:
+            await self.__aexit__()
             raise
         if self._auto_sync_interval_s is not None:
             self._tasks.start_soon(_sync, client, self._auto_sync_interval_s)
         return client
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    async def __aexit__(self, *_: object) -> None:
         """An exception of the body is raised unchanged, not in a group, because no task in here ever raises."""
         assert self._tasks is not None
         self._reopening.is_closed = True

@@ -7,7 +7,6 @@ import re
 from collections.abc import Mapping
 from dataclasses import replace
 from datetime import timedelta
-from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Unpack
 
 import trimaran
@@ -105,11 +104,9 @@ class _SharedStore(connect):
         self._caller.tasks.start_soon(self._notices.follow)
         return client
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    async def __aexit__(self, *_: object) -> None:
         try:
-            await super().__aexit__(kind, error, trace)
+            await super().__aexit__()
         finally:
             if not self._reopening.owner.is_ancestor:
                 await self._attachment.leave()

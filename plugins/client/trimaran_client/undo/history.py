@@ -13,7 +13,6 @@ from dataclasses import dataclass
 from datetime import datetime
 from itertools import groupby
 from operator import attrgetter
-from types import TracebackType
 from typing import Final
 
 import anyio
@@ -125,11 +124,9 @@ class History:
         self._watch = await Watch(backend, WatchFrom(key, self._end, first)).__aenter__()
         self._replay = Replay(backend, key, self._watch, last, trusts_progress=clock is not None)
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    async def __aexit__(self, *_: object) -> None:
         self._lifetime.close()
-        await self._watch.__aexit__(kind, error, trace)
+        await self._watch.__aexit__()
 
     def __aiter__(self) -> History:
         return self

@@ -12,7 +12,6 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import aclosing
 from dataclasses import dataclass
 from itertools import chain
-from types import TracebackType
 from typing import Any, TypeAlias
 
 import anyio.lowlevel
@@ -110,9 +109,7 @@ class Revert:
                 raise
         return self
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    async def __aexit__(self, *_: object) -> None:
         self._lifetime.close()
         self._spool.close()
 
