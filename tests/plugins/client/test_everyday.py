@@ -242,7 +242,7 @@ async def test_live_value_reads_the_key_again_after_a_compaction(own_end):
                 await until(lambda: live.value == 2)
 
 
-async def test_live_value_of_a_leased_key_resumes_after_the_compacted_revision(own_end):
+async def test_live_value_of_a_leased_key_starts_after_the_compacted_revision(own_end):
     """A leasing client reads the key from memory, with the revision that it saw last."""
     starts = []
 
@@ -260,8 +260,8 @@ async def test_live_value_of_a_leased_key_resumes_after_the_compacted_revision(o
             compacted = (await client.put("other", b"")).revision
             await client.compact(compacted)
             async with leasing.typed(JSON).live("k") as live:
-                await until(lambda: len(starts) > 1)
-                assert starts[1] > compacted
+                await until(lambda: starts)
+                assert starts[0] > compacted
                 await client.put("k", b"2")
                 await until(lambda: live.value == 2)
 

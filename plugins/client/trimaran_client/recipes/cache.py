@@ -79,6 +79,9 @@ class Cache(Follower):
     `wait_revision` and `changes` raise that error; peeks still return the last state, and `error` has the error.
     """
 
+    #: The number of changes so far.
+    counted: int = 0
+
     def __init__(
         self,
         client: Client,
@@ -104,8 +107,6 @@ class Cache(Follower):
         self._history: deque[Event] = deque()
         self._history_max = history
         self._history_bytes = 0
-        #: The number of changes so far.
-        self.counted = 0
         self._wanted: list[int] = []
         self._new_wish = False
 
