@@ -19,7 +19,7 @@ from trimaran_testing.sim.run import run
 from trimaran_testing.sim.script import MILD, scripted
 from trimaran_testing.sim.violation import Violation
 
-SETTINGS = RunSettings(members=3, seconds=36, order="raft", backup=False, recipes=False)
+SETTINGS = RunSettings(members=3, seconds=36, order="raft", backup=False, recipes=False, asyncio=False)
 WITH_CALLBACKS = {"features": Features(policy=True), "weather": replace(MILD, has_limits=True)}
 
 

@@ -1,16 +1,19 @@
 """Programs in seeded runs: every role does its work, and the invariants find known faults and injected bugs."""
 
 import re
+import sys
+from contextlib import ExitStack
 from dataclasses import replace
 from itertools import count, islice
 
 import pytest
 
 from tests.system.mutations.inject import Mutation, mutated
+from trimaran_client.recipes.loss import Loss
 from trimaran_testing.sim.plan import make_plan
 from trimaran_testing.sim.plan_types import Kept, RunSettings
 from trimaran_testing.sim.programs.known_faults import FOUND_BY_PROGRAMS
-from trimaran_testing.sim.programs.plan import RECORDED_ROLES, REMOTE, are_patient
+from trimaran_testing.sim.programs.plan import RECORDED_ROLES, REMOTE, are_patient, habits_of
 from trimaran_testing.sim.programs.workloads import WORKLOADS
 from trimaran_testing.sim.run import run
 from trimaran_testing.sim.world import World
@@ -35,7 +38,7 @@ def first_failure(settings, can_show, seeds_max):
 
 
 def test_seeds_draw_every_role_and_every_fault_of_a_program():
-    plans = [make_plan(seed, RunSettings(3, asyncio=seed % 4 == 0)) for seed in range(1000)]
+    plans = [make_plan(seed, RunSettings(3)) for seed in range(1000)]
     programs = [client for plan in plans for client in plan.clients if client.access]
     assert {client.role for client in programs if client.access == REMOTE} == set(WORKLOADS)
     assert {client.role for client in programs if client.access != REMOTE} == set(WORKLOADS)
@@ -290,5 +293,72 @@ BUGS = [
 def test_bug_is_found(mutation, can_show, invariant):
     with mutated(mutation):
         failed = first_failure(SETTINGS, can_show, 30)
+    assert failed is not None
+    assert re.match(invariant, str(failed.violation))
+
+
+def has_remote(plan, *roles):
+    return any(client.role in roles and client.access == REMOTE for client in plan.clients)
+
+
+def races_in_a_queue(plan):
+    return has_remote(plan, "queue") and habits_of(plan).keeps_queues_short
+
+
+def loses_locks(plan):
+    return (
+        has_remote(plan, "lock", "election", "semaphore") and habits_of(plan).revokes_leases and not are_patient(plan)
+    )
+
+
+LOSS_CANCELS_A_SCOPE = Mutation("a loss cancels a scope", Loss.cancelling.__wrapped__, "in_asyncio_task()", "False")
+#: As in BUGS, but a bug may need several edits.
+ASYNCIO_BUGS = [
+    pytest.param(
+        [
+            Mutation("no check", RECIPES + "priority_queue:PriorityQueue.enqueue", ", Key(key).missing", ""),
+            Mutation("no new name", RECIPES + "taking:QueuedValues._restore", "not _is_renamed(kv.key)", "False"),
+        ],
+        races_in_a_queue,
+        "no value lost.*overwritten",
+        id="an enqueue overwrites a value that was put back",
+    ),
+    pytest.param(
+        [
+            Mutation(
+                "detached calls are listed",
+                "trimaran_client.asyncio_tasks:spawn_unlisted_task",
+                "asyncio._unregister_task(task)",
+                "asyncio._unregister_task(task); stops_last or loop.call_soon(asyncio._register_task, task)",
+            )
+        ],
+        lambda plan: races_in_a_queue(plan) and habits_of(plan).cancels_all,
+        "no value lost.*are lost",
+        id="cancelling all tasks loses a value",
+    ),
+    pytest.param(
+        [LOSS_CANCELS_A_SCOPE],
+        lambda plan: loses_locks(plan) and habits_of(plan).uses_task_groups and not habits_of(plan).awaits_in_finally,
+        "loss is raised.*TaskGroup",
+        id="a loss after a task group raises CancelledError",
+        marks=pytest.mark.skipif(sys.version_info >= (3, 13), reason="TaskGroup restores the count of cancellations"),
+    ),
+    pytest.param(
+        [LOSS_CANCELS_A_SCOPE],
+        lambda plan: loses_locks(plan) and habits_of(plan).awaits_in_finally,
+        "loss cancels once",
+        id="a loss cancels the clean-up too",
+    ),
+]
+
+
+@pytest.mark.long
+@pytest.mark.source
+@pytest.mark.parametrize(("mutations", "can_show", "invariant"), ASYNCIO_BUGS)
+def test_bug_is_found_under_asyncio(mutations, can_show, invariant):
+    with ExitStack() as stack:
+        for mutation in mutations:
+            stack.enter_context(mutated(mutation))
+        failed = first_failure(replace(SETTINGS, members=1, asyncio=True), can_show, 30)
     assert failed is not None
     assert re.match(invariant, str(failed.violation))

@@ -30,9 +30,19 @@ EXPIRY_S = 45
 DAMAGE = {"wrong bytes", "older state", "older data", "malformed log", "divergence"}
 
 
+def settings_of(seed: int) -> RunSettings:
+    return RunSettings(members=(5, 3, 4, 1)[seed % 4])
+
+
+@pytest.mark.parametrize("uses_asyncio", [False, True])
+def test_landing_seeds_run_recipes_under_each_library(uses_asyncio: bool) -> None:
+    drawn = [make_plan(seed, settings_of(seed)).settings for seed in range(100)]
+    assert sum(each.recipes and each.asyncio == uses_asyncio for each in drawn) >= 12
+
+
 @pytest.mark.parametrize("seed", seeds(2, SEEDS))
 def test_cluster_under_faults_has_no_violations(seed: int) -> None:
-    settings = RunSettings(members=(5, 3, 4, 1)[seed % 4])
+    settings = settings_of(seed)
     report = run(seed, settings)
     assert report.violation is None, f"{report.violation}\ntrimaran sim --seed {seed} --members {settings.members}"
     outcomes = [*(each.outcome.value for each in report.history.operations), *(result for _, result in report.calls)]
@@ -40,13 +50,13 @@ def test_cluster_under_faults_has_no_violations(seed: int) -> None:
 
 
 def _digests(hash_seed: str, clients: str) -> str:
-    command = [sys.executable, "-m", "trimaran", "sim", "--seeds", "4", "--members", "3", "--digest", clients]
+    command = [sys.executable, "-m", "trimaran", "sim", "--seeds", "4", "--members", "3", "--digest", *clients.split()]
     environment = os.environ | {"PYTHONHASHSEED": hash_seed}
     return subprocess.run(command, env=environment, capture_output=True, text=True, check=True).stdout
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("clients", ["--recipes", "--no-recipes"])
+@pytest.mark.parametrize("clients", ["--recipes --no-asyncio", "--no-recipes", "--asyncio --members 1 --seconds 36"])
 def test_seed_gives_the_same_run_in_every_process(clients: str) -> None:
     """It must not depend on hash order, on an address or on the time of day."""
     assert _digests("1", clients) == _digests("2", clients)
@@ -60,12 +70,15 @@ def seed_with_every_feature(order: str) -> int:
     return next(filter(has_all, count()))
 
 
-@pytest.mark.parametrize(("order", "recipes"), [("raft", False), ("raft", True), (SHARED_LOG, False)])
-def test_run_with_every_feature_replays_exactly_and_uses_no_thread(order, recipes, monkeypatch) -> None:
+@pytest.mark.parametrize(
+    ("order", "recipes", "uses_asyncio"),
+    [("raft", False, False), ("raft", True, False), ("raft", True, True), (SHARED_LOG, False, False)],
+)
+def test_run_with_every_feature_replays_exactly_and_uses_no_thread(order, recipes, uses_asyncio, monkeypatch) -> None:
     monkeypatch.delattr(threading.Thread, "start")
     monkeypatch.delattr(trio.to_thread, "run_sync")
     seed = seed_with_every_feature(order)
-    settings = RunSettings(3, EXPIRY_S, order=order, backup=True, recipes=recipes)
+    settings = RunSettings(3, EXPIRY_S, order=order, backup=True, recipes=recipes, asyncio=uses_asyncio)
     first, second = (run(seed, settings, trace=traced) for traced in (True, False))
     assert first.violation is None
     assert first.digest == second.digest

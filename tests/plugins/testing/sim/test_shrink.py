@@ -16,7 +16,7 @@ from trimaran_testing.sim.plan_types import RunSettings
 from trimaran_testing.sim.run import run
 from trimaran_testing.sim.shrink import Shrinker
 
-THREE = RunSettings(members=3, order="raft", backup=False)
+THREE = RunSettings(members=3, order="raft", backup=False, asyncio=False)
 
 
 def seed_with_a_crash() -> int:

@@ -78,7 +78,7 @@ def with_programs(plan: RunPlan) -> RunPlan:
     random, wanted = Random(f"programs {plan.seed} {plan.settings.members}"), plan.settings
     drawn = random.random()
     has_recipes = (wanted.asyncio or drawn < 0.4) if wanted.recipes is None else wanted.recipes
-    has_asyncio = bool(wanted.asyncio)
+    has_asyncio = Random(f"asyncio {plan.seed}").random() < 0.5 if wanted.asyncio is None else wanted.asyncio
     plan = replace(plan, settings=replace(wanted, recipes=has_recipes, asyncio=has_asyncio))
     if has_recipes:
         plan = _with_recipes(plan, random)
