@@ -86,6 +86,12 @@ async def _unless_taken(
         raise
 
 
+def _is_first(program: Program, name: bytes, lease: int) -> bool:
+    """Whether no other lease is ahead. The member may then respond before it learns that the call is cancelled."""
+    queue = program.world.programs.truth().final(name + b"/").values()
+    return not queue or min(queue, key=lambda record: record.create_revision).lease == lease
+
+
 async def _call(program: Program, sessions: Sessions, session: Session, name: bytes, acquire: Acquire) -> bool:
     world, use = program.world, sessions.use(session, name)
     calm_since_us, began_us = world.calm_since_us, world.loop.now_us
@@ -97,7 +103,9 @@ async def _call(program: Program, sessions: Sessions, session: Session, name: by
     if not acquired:
         # A member that is down or cut off cannot delete the key.
         was_calm = calm_since_us == world.calm_since_us and (calm_since_us or began_us) + RECOVERY_US < began_us
-        use.has_failed, use.may_leave_key = True, use.may_leave_key or not was_calm
+        may_have_succeeded = acquired.error is None and _is_first(program, name, session.lease_id)
+        use.has_failed = True
+        use.may_leave_key |= may_have_succeeded or not was_calm
         return False
     key, release = acquired.value
     holder = Holder(program, name, lambda: session.lost, Key(key).exists)
