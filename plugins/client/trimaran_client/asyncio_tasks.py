@@ -53,10 +53,10 @@ _BY_LOOP: Final[dict[asyncio.AbstractEventLoop, _LoopTasks]] = {}
 
 async def _wait_for_other_generators() -> None:
     """The loop closes each generator in a task like this one, and the program's may still use the client."""
+    await asyncio.sleep(0)  # with an eager task factory, the other tasks do not exist yet
     own = asyncio.current_task()
-    if own and (
-        others := [task for task in asyncio.all_tasks() - {own} if type(task.get_coro()) is type(own.get_coro())]
-    ):
+    assert own is not None
+    if others := [task for task in asyncio.all_tasks() - {own} if type(task.get_coro()) is type(own.get_coro())]:
         await asyncio.wait(others)
 
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from trimaran.api import messages as pb
 from trimaran.api.errors import ApiError
-from trimaran_client.backend import Backend
+from trimaran_client.backend import Backend, CallOptions
 from trimaran_client.snapshot import Snapshot
 from trimaran_client.timeouts import one_call
 from trimaran_client.values_maintenance import Alarm, AlarmKind, KeyspaceHash, Status
@@ -16,6 +16,7 @@ from trimaran_client.values_maintenance import Alarm, AlarmKind, KeyspaceHash, S
 _MAINTENANCE = "/etcdserverpb.Maintenance/"
 _KINDS = {int(kind): kind for kind in AlarmKind}
 #: No timeout, for calls whose duration depends on the size of the store.
+_UNBOUNDED = CallOptions()
 
 
 class Maintenance:
@@ -65,9 +66,7 @@ class Maintenance:
         During the call, an etcd member serves no requests and a trimaran member does not write its state to disk.
         """
         request = pb.DefragmentRequest().SerializeToString()
-        await self._backend.using(self._backend.call_options.changed(timeout_s=None)).call(
-            _MAINTENANCE + "Defragment", request, endpoint=endpoint
-        )
+        await self._backend.using(_UNBOUNDED).call(_MAINTENANCE + "Defragment", request, endpoint=endpoint)
 
     async def hash_kv(self, revision: int = 0, endpoint: str | None = None) -> KeyspaceHash:
         """Hash all keys at `revision`, 0 for the newest. Raises FutureRev, or Compacted for a compacted revision."""
@@ -78,7 +77,7 @@ class Maintenance:
 
     def snapshot(self, endpoint: str | None = None) -> Snapshot:
         """The member's database as bytes, without a timeout: `async with client.maintenance.snapshot() as s`."""
-        return Snapshot(self._backend.using(self._backend.call_options.changed(timeout_s=None)), endpoint)
+        return Snapshot(self._backend.using(_UNBOUNDED), endpoint)
 
     # -- the cluster
 

@@ -83,7 +83,7 @@ class Scan:
         self._page: deque[KeyValue] = deque()
         self._more = True
         self._backend = backend
-        #: That of the store from which the first page came.
+        #: The generation of the store from which the first page came.
         self._generation: int | None = None
 
     def __aiter__(self) -> Scan:

@@ -170,6 +170,46 @@ async def test_lagging_member_does_not_end_a_watch(trimaran_url, monkeypatch, fa
     assert len(reads) == (2 if failure is errors.LeaderChanged else 1)
 
 
+@pytest.mark.long
+@pytest.mark.anyio
+async def test_lock_is_lost_even_if_the_restored_store_has_its_key(server, tmp_path):
+    """There, the key still waits behind that of the previous holder."""
+    with servers.running(server(tmp_path)) as member, anyio.fail_after(2 * SOON_S):
+        async with trimaran.connect(member.url) as client, client.session() as session:
+            await client.put("lock/earlier", b"")
+            await client.put(f"lock/{session.lease_id:x}", b"", lease=session.lease_id)
+            member.kill()
+            shutil.copytree(tmp_path / "data", tmp_path / "backup", ignore=shutil.ignore_patterns("trimaran.run"))
+            member.start()
+            await client.get("lock/earlier")
+            await client.delete("lock/earlier")
+            async with session.lock("lock") as lock:
+                member.kill()
+                shutil.rmtree(tmp_path / "data")
+                shutil.move(tmp_path / "backup", tmp_path / "data")
+                member.start()
+                await lock.wait_lost()
+                assert await client.get(lock.key)
+
+
+@pytest.mark.anyio
+@pytest.mark.parametrize("serializable", [False, True])
+async def test_response_from_the_cache_of_a_proxy_is_not_a_restore(trimaran_url, monkeypatch, serializable):
+    unary = Channel.unary
+
+    async def cached(self, path, request, *args, **options):
+        response = pb.RangeResponse.FromString(await unary(self, path, request, *args, **options))
+        if not pb.RangeRequest.FromString(request).range_end:
+            response.header.revision, response.header.cluster_id = 1, 7
+        return response.SerializeToString()
+
+    async with trimaran.connect(trimaran_url) as client:
+        await client.put("cached", b"")
+        monkeypatch.setattr(Channel, "unary", cached)
+        assert await client.get("cached", serializable=serializable)
+        assert client.backend.generation == 0
+
+
 @pytest.mark.parametrize(
     ("cluster_id", "revision", "bound", "replacements"),
     [

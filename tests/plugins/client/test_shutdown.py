@@ -181,6 +181,7 @@ def test_generator_that_the_loop_closes_releases_its_lock(node: Any, caplog: pyt
                 await client.put("stopped", b"")
 
     async def main() -> Any:
+        asyncio.get_running_loop().set_task_factory(getattr(asyncio, "eager_task_factory", None))
         await anext(generator := lifespan())
         return generator
 

@@ -77,7 +77,7 @@ class PrefixFeed:
         self._size_bytes_max = size_bytes_max
         self._watch: Watch | None = None
         self._has_begun = False
-        #: That of the store from which the last result came (`Backend.generation`).
+        #: The generation of the store from which the last result came (`Backend.generation`).
         self.generation = 0
 
     async def __aenter__(self) -> PrefixFeed:

@@ -6,6 +6,7 @@ or after any code has caught a cancellation without calling `uncancel`.
 
 The nested blocks of a task share one cancellation, which is idle, requested or sent. The outermost block that has requested
 it catches it, and makes it idle again. A block that clean-up code enters after it was sent has a cancellation of its own.
+If the body drops it, as `asyncio.wait_for` can before Python 3.12, it is sent again: the block must not run without its lock.
 Invariant: no block catches a cancellation that the program has requested too.
 """
 
@@ -13,12 +14,14 @@ from __future__ import annotations
 
 import asyncio
 import gc
-from collections.abc import Callable, Iterator
+from collections.abc import AsyncGenerator, Callable, Coroutine, Generator, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from functools import partial
 from typing import Any, Final
 
+#: The interval between checks that a cancellation was not dropped.
+_CHECK_S: Final = 0.5
 _CURRENT: Final[ContextVar[_Cancellation | None]] = ContextVar("CANCELLATION", default=None)
 
 
@@ -47,25 +50,52 @@ class _Cancellation:
         counts = {task: task.cancelling() for task in asyncio.all_tasks()} if count else {}
         self.task.cancel(self._message)  # asyncio passes it on to the tasks that this one awaits
         reached = [task for task, before in counts.items() if task.cancelling() > before]
-        self._has_interrupted_clean_up = any(_handles_cancellation(task.get_coro()) for task in reached)
+        self._has_interrupted_clean_up = any(_is_cancellation(each) for task in reached for each in _held_by(task))
+        self._check = self.task.get_loop().call_later(_CHECK_S, self._resend_if_dropped)
+
+    def _resend_if_dropped(self, *, was_missing: bool = False) -> None:
+        """Looks twice, because no coroutine holds the error while it passes from one task to another."""
+        held = (each for task in asyncio.all_tasks() if task.cancelling() for each in _held_by(task))
+        is_missing = not (any(map(_is_cancellation, _held_by(self.task))) or any(map(self._has_caused, held)))
+        if is_missing and was_missing:
+            self.count_before = None
+            self._send(self.task.uncancel())
+        else:
+            self._check = self.task.get_loop().call_later(
+                _CHECK_S, partial(self._resend_if_dropped, was_missing=is_missing)
+            )
+
+    def _has_caused(self, error: BaseException) -> bool:
+        return any(
+            each and _is_cancellation(each) and each.args == (self._message,) for each in (error, error.__context__)
+        )
 
     def withdraw(self, block: object, count_on_entry: int, error: BaseException | None) -> bool:
         """The block ends with `error`. Returns whether only this cancellation has interrupted it, and ends here."""
         self.requests.discard(block)
         if self.requests or self.count_before is None:
             return False
+        self._check.cancel()
         count, count_before, self.count_before = self.task.uncancel(), self.count_before, None
-        is_another = isinstance(error, asyncio.CancelledError) and error.args != (self._message,)
+        is_another = isinstance(error, asyncio.CancelledError) and not self._has_caused(error)
         return count <= count_on_entry or not (count > count_before or is_another or self._has_interrupted_clean_up)
 
 
-def _handles_cancellation(coroutine: object) -> bool:
-    """Whether it, or a coroutine that it awaits, is suspended in a clause that a CancelledError has entered.
+def _is_cancellation(error: BaseException) -> bool:
+    return isinstance(error, asyncio.CancelledError)
 
-    The next error's `__context__` would not tell: each `except` clause that awaits the coroutine replaces it.
+
+def _held_by(task: asyncio.Task[Any]) -> Iterator[BaseException]:
+    """The errors for which its coroutines are suspended in `except` or `finally` clauses, and any in their variables.
+
+    The next error's `__context__` would not tell: each `except` clause that awaits a coroutine replaces it.
     """
-    holds_one = any(isinstance(each, asyncio.CancelledError) for each in gc.get_referents(coroutine))
-    return holds_one or (hasattr(coroutine, "cr_await") and _handles_cancellation(coroutine.cr_await))
+    coroutines: list[object] = [task.get_coro()]
+    for each in (each for coroutine in coroutines for each in gc.get_referents(coroutine)):
+        if issubclass(type(each), BaseException):
+            yield each
+        elif issubclass(type(each), Coroutine | Generator | AsyncGenerator) and each not in coroutines:
+            coroutines.append(each)
 
 
 @contextmanager

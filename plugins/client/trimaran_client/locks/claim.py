@@ -152,11 +152,11 @@ class Claim:
         with self._watching:
             try:
                 kv = KeyValue(self.key, create_revision=self.create_revision)
-                await until_deleted(self.session.client, kv, self.create_revision)
+                was_deleted = await until_deleted(self.session.client, kv, self.create_revision)
             except ApiError as error:
                 self.lose(f"its key can no longer be watched ({error})")
-            else:
-                self.lose("its key was deleted")
+            else:  # a restored key may be behind that of an earlier holder again
+                self.lose("its key was deleted" if was_deleted else "the store was restored or replaced")
 
 
 @dataclass(frozen=True, slots=True)

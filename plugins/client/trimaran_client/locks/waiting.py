@@ -15,7 +15,7 @@ from trimaran_client.base_client import BaseClient
 from trimaran_client.locks.deadline import waiting_until
 from trimaran_client.outage import retry_during_outage
 from trimaran_client.requests import Get, SortBy, fresh, prefix_bounds
-from trimaran_client.values import KeyValue, RangePage, WatchCompacted
+from trimaran_client.values import KeyValue, RangePage, StoreReplaced, WatchCompacted
 from trimaran_client.watching import outlasting
 
 
@@ -24,18 +24,23 @@ async def read_again(client: BaseClient, request: Get) -> RangePage:
     return await retry_during_outage(client.backend, partial(client.request, request))
 
 
-async def until_deleted(client: BaseClient, kv: KeyValue, revision: int, ends_at: float = inf) -> None:
-    """Wait until this key, read at `revision`, is deleted. A new key with the same name does not count."""
+async def until_deleted(client: BaseClient, kv: KeyValue, revision: int, ends_at: float = inf) -> bool:
+    """Wait until this key, read at `revision`, is deleted. A new key with the same name does not count.
+
+    Returns False if the store was replaced first.
+    """
     with waiting_until(ends_at):
         while True:
             try:
                 async with outlasting(client.watch(kv.key, start_revision=revision + 1, puts=False)) as watch:
                     await anext(watch)
-                    return
+                    return True
+            except StoreReplaced:
+                return False
             except WatchCompacted:
                 page = await read_again(client, fresh(Get(kv.key)))
                 if not page.kvs or page.kvs[0].create_revision != kv.create_revision:
-                    return
+                    return True
                 revision = page.revision
 
 

@@ -31,9 +31,9 @@ from trimaran_client.detached import (
 )
 from trimaran_client.durations import seconds
 from trimaran_client.locks.deadline import waiting_for
-from trimaran_client.locks.waiting import until_deleted
+from trimaran_client.locks.waiting import read_again, until_deleted
 from trimaran_client.outage import until_known
-from trimaran_client.requests import Delete, Get, Key, KeyLike, Put, checked_lease, encode_key
+from trimaran_client.requests import Delete, Get, Key, KeyLike, Put, checked_lease, encode_key, fresh
 from trimaran_client.timeouts import one_call
 from trimaran_client.values import RangePage, TxnResult
 
@@ -149,5 +149,5 @@ class Barrier:
         what = f"{self._what} was not released"
         async with waiting_for(seconds(timeout_s), what, self._client, self._key) as ends_at:
             page = await self._client.request(Get(self._key))
-            if page.kvs:
-                await until_deleted(self._client, page.kvs[0], page.revision, ends_at)
+            while page.kvs and not await until_deleted(self._client, page.kvs[0], page.revision, ends_at):
+                page = await read_again(self._client, fresh(Get(self._key)))

@@ -191,8 +191,8 @@ class Cache(Follower):
 
     async def _catch_up(self, reached: Callable[[], bool]) -> None:
         """Wait until a copy of the current store has `reached` a state, or a store that replaces it has been read."""
-        goal = self._client.backend.generation, True
-        await self._until(lambda: (self._following.generation, reached()) >= goal)
+        feed, current = self._following, self._client.backend.generation
+        await self._until(lambda: feed.generation > current or (feed.generation == current and reached()))
 
     async def _until(self, reached: Callable[[], bool]) -> None:
         while not reached():

@@ -21,7 +21,7 @@ from trimaran_client.remote.renewals import renew_once
 from trimaran_client.remote.reopening import Reopening
 from trimaran_client.remote.watches import RemoteWatch, Watches
 from trimaran_client.renewals import Renewals, RenewedLease
-from trimaran_client.requests import Get, Op, WatchFrom, is_linearizable, reads_only
+from trimaran_client.requests import Get, KeyLike, Op, WatchFrom, encode_key, is_linearizable, reads_only
 from trimaran_client.values import KeyValue, LeaseGrant, OpResult
 
 
@@ -57,6 +57,8 @@ class RemoteBackend(Backend):
 
     @property
     def generation(self) -> int:
+        if self._owner.is_ancestor and self.reopening:
+            return self.reopening.generation
         return self._watches.continuity.generation
 
     @property
@@ -106,7 +108,7 @@ class RemoteBackend(Backend):
             return await (await self._in_child()).get(key)
         bound = self._watches.continuity.revision
         response = await self.caller.unary(wire.RANGE, wire.get_request(key), self.options)
-        self._watches.continuity.note(wire.header(response), bound)
+        await self._note(response, bound, key)
         return wire.first_key_value(response)
 
     async def put_expiring(self, request: ExpiringPut) -> ExpiringResult:
@@ -117,13 +119,21 @@ class RemoteBackend(Backend):
             return await (await self._in_child()).do(op, endpoint=endpoint)
         path, body = wire.encode(op)
         bytes_max = op.response_bytes_max if isinstance(op, Get) else 0
-        bound = self._watches.continuity.revision if is_linearizable(op) else 0
+        bound = self._watches.continuity.revision
         response = await self.caller.unary(
             path, body, self.options, read_only=reads_only(op), endpoint=endpoint, response_bytes_max=bytes_max
         )
-        if endpoint is None:  # otherwise it may belong to any cluster
-            self._watches.continuity.note(wire.header(response), bound)
+        # A given endpoint may belong to any cluster, and a proxy may have cached other reads before a restore.
+        if endpoint is None and (is_linearizable(op) if isinstance(op, Get) else not reads_only(op)):
+            await self._note(response, bound, op.key if isinstance(op, Get) else None)
         return wire.decode(op, response)
+
+    async def _note(self, response: bytes, bound: int, key_read: KeyLike | None) -> None:
+        """Etcd's leasing proxy repeats an old header for a single key, so a read of a range must confirm a lower revision."""
+        if (header := wire.header(response)).revision < bound and key_read is not None:
+            request = Get(key_read, encode_key(key_read) + b"\0", count_only=True)
+            header = wire.header(await self.caller.unary(*wire.encode(request), self.options))
+        self._watches.continuity.note(header, bound)
 
     async def watch(self, request: WatchFrom) -> RemoteWatch:
         if self._owner.is_ancestor:

@@ -1,8 +1,8 @@
 """Notices from the headers of responses that the store behind the endpoints was restored or replaced.
 
 Pure. There are two signs: another cluster ID, and a linearizable response with a lower revision than one that was seen
-before its request was sent. A lagging member gives neither. A store that keeps its ID and has already passed the old
-revision gives neither, too.
+before its request was sent. A lagging member shows neither sign. Nor does a store that keeps its ID and has already
+reached the old revision.
 """
 
 from __future__ import annotations

@@ -28,6 +28,12 @@ class Reopening:
         self._owners_loop = running_loop()
         self._kept: dict[Hashable, Keeper[Client]] = {}
 
+    @property
+    def generation(self) -> int:
+        """`Backend.generation` of this loop's client."""
+        kept = self._kept.get(_slot())
+        return kept.client.backend.generation if kept and hasattr(kept, "client") else 0
+
     async def client(self) -> Client:
         """Raises the error of opening, in which case the next call tries again."""
         if self.is_closed:

@@ -218,9 +218,8 @@ class Watches:
         try:
             await watch.wait_created()
         except StoreReplaced:
-            await anyio.sleep(
-                RETRY_S
-            )  # with endpoints of two clusters, a recipe would otherwise reload in a tight loop
+            # With endpoints of two clusters, a recipe would otherwise reload in a tight loop.
+            await anyio.sleep(RETRY_S)
             raise
         except BaseException:
             self.forget(watch)

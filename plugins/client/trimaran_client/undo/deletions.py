@@ -16,7 +16,7 @@ from trimaran_client.log_relay import LOG
 from trimaran_client.requests import Get, WatchFrom, fresh
 from trimaran_client.undo.history import History
 from trimaran_client.undo.times import HistoryCompacted
-from trimaran_client.values import Event, EventKind, WatchCompacted
+from trimaran_client.values import Event, EventKind, StoreReplaced, WatchCompacted
 from trimaran_client.watching import Watch
 
 _SILENCE_S: Final = 1.0
@@ -58,6 +58,8 @@ class Deletions:
         while self._next <= own_revision:
             try:
                 event = await self._next_event()
+            except StoreReplaced:
+                raise
             except WatchCompacted as error:
                 await self.aclose()
                 self._skip_to(error.compact_revision)

@@ -22,7 +22,7 @@ from trimaran_client.lifetime import Lifetime
 from trimaran_client.requests import Get, WatchFrom, fresh
 from trimaran_client.undo import times
 from trimaran_client.undo.times import TimeLike
-from trimaran_client.values import Event, WatchBatch, WatchCompacted
+from trimaran_client.values import Event, StoreReplaced, WatchBatch, WatchCompacted
 from trimaran_client.watching import Watch
 
 #: etcd sends a watch that is behind up to 1,000 revisions at a time. A resumed watch may drop the first one.
@@ -148,6 +148,8 @@ class History:
     async def _read(self) -> None:
         try:
             self._events = self._events or await self._replay.next_events()  # kept if the call for times fails
+        except StoreReplaced:
+            raise
         except WatchCompacted as error:
             raise await times.compaction_error(self._backend, self._key) from error
         grouped = {revision: tuple(events) for revision, events in groupby(self._events, attrgetter("revision"))}

@@ -33,7 +33,7 @@ from trimaran_client.client import Client
 from trimaran_client.embedded.opening import NodeSettings, make_config
 from trimaran_client.recipes.snapshot import save_snapshot
 from trimaran_client.requests import Get
-from trimaran_client.values import Event, EventKind, WatchCompacted
+from trimaran_client.values import Event, EventKind, StoreReplaced, WatchCompacted
 from trimaran_client.watching import Watch
 from trimaran_encrypted.cipher import new_key
 from trimaran_encrypted.files import StreamEncoder
@@ -96,6 +96,8 @@ async def migrate(
     try:
         moving = _Migration(source, endpoint, progress or MigrationProgress(), plugins or Plugins())
         return await moving.run(replace(config, data_dir=new.folder / "data"), new, stop_writes)
+    except StoreReplaced as error:
+        raise MigrationFailed("the source was restored or replaced during the migration: start over") from error
     except WatchCompacted as error:
         raise MigrationFailed(
             f"the source compacted revisions up to {error.compact_revision} before they were copied: pause its "

@@ -31,6 +31,7 @@ ENTERED_IN_PLACE = {
     "Delivery": ("BlockingWorkQueue", "take"),
     "connect": ("connect_blocking", ""),
 }
+BASES = {"BaseClient", "SessionClient", "BaseSession", "Holder"}
 #: Methods that are public only for other modules of the client, not for users.
 FOR_OTHER_MODULES = {
     "Client": {"aclose"},  # closes a client that was opened without a block
@@ -83,13 +84,23 @@ def public(name: str, of: type) -> bool:
     return not name.startswith("_") and name not in FOR_OTHER_MODULES.get(of.__name__, ())
 
 
+def members(of: type) -> dict[str, Any]:
+    """Its own, and those of the bases that programs never use alone."""
+    return {
+        name: member
+        for each in reversed(of.__mro__)
+        if each is of or each.__name__ in BASES
+        for name, member in vars(each).items()
+    }
+
+
 def given_by(of: type) -> Iterator[type]:
     """The client's classes that the public methods and attributes of this class return, by their annotations."""
-    for name, member in vars(of).items():
+    for name, member in members(of).items():
         function = member.fget if isinstance(member, property) else member
         if inspect.isfunction(function) and (public(name, of) or name in ("__aenter__", "__anext__")):
             for word in re.findall(r"\w+", str(inspect.signature(function).return_annotation)):
-                found = vars(sys.modules[of.__module__]).get(word, CLASSES.get(word))
+                found = vars(sys.modules[function.__module__]).get(word, CLASSES.get(word))
                 if inspect.isclass(found) and found.__module__.startswith("trimaran_client."):
                     yield found
 
@@ -111,7 +122,7 @@ def reachable() -> list[type]:
 
 def is_async(of: type) -> bool:
     """Whether the class has a coroutine method, or returns an object that is entered or iterated with `async`."""
-    return any(map(inspect.iscoroutinefunction, vars(of).values())) or any(
+    return any(map(inspect.iscoroutinefunction, members(of).values())) or any(
         {"__aenter__", "__anext__"} & set(vars(each)) for each in given_by(of)
     )
 
@@ -120,7 +131,7 @@ def parameters(function: Any) -> list[tuple[str, Any, Any]]:
     return [(each.name, each.kind, each.default) for each in inspect.signature(function).parameters.values()][1:]
 
 
-COUNTERPARTS = [each for each in reachable() if is_async(each) and each.__name__ not in ENTERED_IN_PLACE]
+COUNTERPARTS = [each for each in reachable() if is_async(each) and each.__name__ not in {*ENTERED_IN_PLACE, *BASES}]
 
 
 def counterpart(of: type) -> Any:
@@ -132,7 +143,7 @@ def counterpart(of: type) -> Any:
 @pytest.mark.parametrize("of", COUNTERPARTS, ids=lambda each: each.__name__)
 def test_every_public_member_has_a_blocking_counterpart(of: type) -> None:
     blocking = counterpart(of)
-    for name, member in vars(of).items():
+    for name, member in members(of).items():
         if not public(name, of):
             continue
         assert hasattr(blocking, name), f"{blocking.__name__} has no {name}"
@@ -190,7 +201,7 @@ def test_every_context_manager_without_an_adapter_has_a_method_that_enters_it(na
 def test_public_constructors_take_the_same_arguments(of: type) -> None:
     given = parameters(counterpart(of).__init__)
     if [name for name, *_ in given] != ["portal", "inner"]:  # these are made by other blocking classes, not by users
-        assert given == parameters(vars(of)["__init__"])
+        assert given == parameters(members(of)["__init__"])
 
 
 def functions() -> list[Any]:

@@ -13,6 +13,11 @@ from trimaran.recipes import LockLost, SessionLost
 from trimaran_client.locks.loss import Loss
 
 
+@pytest.fixture(autouse=True)
+def checks_in_every_turn(monkeypatch):
+    monkeypatch.setattr("trimaran_client.locks.cancelling._CHECK_S", 0)
+
+
 def in_asyncio(test):
     @wraps(test)
     def run(**arguments):
@@ -90,6 +95,13 @@ async def in_gather_of_an_error_handler(done):
         await in_gather(done)
 
 
+async def in_generator(done):
+    async def items():
+        yield await wait_then_clean_up(done)
+
+    await anext(items(), None)
+
+
 each_start = pytest.mark.parametrize("start", [nothing, handle_failed_task_group, catch_a_cancellation])
 each_body = pytest.mark.parametrize(
     "body",
@@ -101,6 +113,7 @@ each_body = pytest.mark.parametrize(
         in_gather,
         in_timeout_handler,
         in_gather_of_an_error_handler,
+        in_generator,
     ],
 )
 
@@ -132,7 +145,8 @@ async def test_clean_up_completes_and_the_loss_is_raised(start, body):
 @each_body
 @pytest.mark.parametrize("is_loss_first", [False, True])
 @in_asyncio
-async def test_cancellation_of_the_program_is_raised_in_any_turn_near_the_loss(start, body, is_loss_first):
+async def test_cancellation_of_the_program_is_raised_in_any_turn_near_the_loss(start, body, is_loss_first, monkeypatch):
+    monkeypatch.undo()  # the checks must be further apart than the turns in which an error passes between tasks
     for distance in range(5):
         task = await holder(loss := Loss(LockLost), start, body, [])
         loss.report("lost") if is_loss_first else task.cancel()
@@ -199,6 +213,54 @@ async def test_loss_is_raised_even_if_the_body_catches_the_cancellation():
             await wait_then_clean_up(done)
 
     task = await holder(loss := Loss(LockLost), nothing, body, [])
+    loss.report("lost")
+    with pytest.raises(LockLost):
+        await task
+
+
+@each_start
+@in_asyncio
+async def test_body_that_drops_the_cancellation_is_cancelled_again(start):
+    async def body(done):
+        with suppress(asyncio.CancelledError):
+            await asyncio.Event().wait()
+        await wait_then_clean_up(done)
+
+    task = await holder(loss := Loss(LockLost), start, body, done := [])
+    loss.report("lost")
+    with pytest.raises(LockLost):
+        await task
+    assert done == ["cleaned up"]
+
+
+@in_asyncio
+async def test_outer_loss_is_raised_if_an_inner_clean_up_replaces_the_cancellation():
+    async def body(done):
+        with suppress(ValueError), (inner := Loss(LockLost)).cancelling():
+            inner.report("lost")
+            try:
+                await asyncio.Event().wait()
+            finally:
+                outer.report("lost")
+                await fail()
+        await wait_then_clean_up(done)
+
+    with pytest.raises(SessionLost):
+        await (await holder(outer := Loss(SessionLost), nothing, body, []))
+
+
+@each_start
+@in_asyncio
+async def test_loss_is_raised_if_the_clean_up_awaits_a_task_that_it_has_cancelled(start):
+    async def body(done):
+        worker = asyncio.create_task(wait_then_clean_up(done))
+        try:
+            await asyncio.Event().wait()
+        finally:
+            worker.cancel()
+            await worker
+
+    task = await holder(loss := Loss(LockLost), start, body, [])
     loss.report("lost")
     with pytest.raises(LockLost):
         await task

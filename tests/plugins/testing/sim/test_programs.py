@@ -7,9 +7,9 @@ from dataclasses import replace
 from itertools import count, islice
 
 import pytest
+from trimaran_client.recipes.loss import Loss
 
 from tests.system.mutations.inject import Mutation, mutated
-from trimaran_client.recipes.loss import Loss
 from trimaran_testing.sim.plan import make_plan
 from trimaran_testing.sim.plan_types import Kept, RunSettings
 from trimaran_testing.sim.programs.known_faults import FOUND_BY_PROGRAMS
