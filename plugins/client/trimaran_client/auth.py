@@ -8,19 +8,13 @@ root's privileges.
 from __future__ import annotations
 
 from trimaran.api import messages as pb
-from trimaran_client.backend import Backend
+from trimaran_client.backend import ServiceCalls
 from trimaran_client.requests import KeyLike
 from trimaran_client.values_auth import AuthStatus, Permission, PermissionKind, key_bounds
 
-_AUTH = "/etcdserverpb.Auth/"
 
-
-class Auth:
-    def __init__(self, backend: Backend) -> None:
-        self._backend = backend
-
-    async def _call(self, method: str, request: bytes) -> bytes:
-        return await self._backend.call(_AUTH + method, request)
+class Auth(ServiceCalls):
+    _SERVICE = "/etcdserverpb.Auth/"
 
     # -- enabling and logging in
 
@@ -29,17 +23,15 @@ class Auth:
 
         Raises RootUserNotExist or RootRoleNotExist without a root user.
         """
-        await self._call("AuthEnable", pb.AuthEnableRequest().SerializeToString())
+        await self._call("AuthEnable", pb.AuthEnableRequest())
 
     async def disable(self) -> None:
         """Stop checking permissions. Users and roles are kept."""
-        await self._call("AuthDisable", pb.AuthDisableRequest().SerializeToString())
+        await self._call("AuthDisable", pb.AuthDisableRequest())
 
     async def status(self) -> AuthStatus:
         """Whether auth is enabled. Needs etcd 3.5; older servers raise StatusError with code UNIMPLEMENTED."""
-        response = pb.AuthStatusResponse.FromString(
-            await self._call("AuthStatus", pb.AuthStatusRequest().SerializeToString())
-        )
+        response = pb.AuthStatusResponse.FromString(await self._call("AuthStatus", pb.AuthStatusRequest()))
         return AuthStatus(response.enabled, response.authRevision)
 
     async def authenticate(self, name: str, password: str) -> str:
@@ -48,7 +40,7 @@ class Auth:
         Not needed with `trimaran.connect(user=...)`, which logs in automatically.
         """
         request = pb.AuthenticateRequest(name=name, password=_checked(name, password))
-        response = await self._call("Authenticate", request.SerializeToString())
+        response = await self._call("Authenticate", request)
         return pb.AuthenticateResponse.FromString(response).token
 
     # -- users
@@ -63,49 +55,49 @@ class Auth:
         request = pb.AuthUserAddRequest(name=name, options=pb.UserAddOptions(no_password=no_password))
         if password is not None:
             request.password = _checked(name, password)
-        await self._call("UserAdd", request.SerializeToString())
+        await self._call("UserAdd", request)
 
     async def user_delete(self, name: str) -> None:
-        await self._call("UserDelete", pb.AuthUserDeleteRequest(name=name).SerializeToString())
+        await self._call("UserDelete", pb.AuthUserDeleteRequest(name=name))
 
     async def user_get(self, name: str) -> tuple[str, ...]:
         """The user's roles. Raises UserNotFound."""
-        response = await self._call("UserGet", pb.AuthUserGetRequest(name=name).SerializeToString())
+        response = await self._call("UserGet", pb.AuthUserGetRequest(name=name))
         return tuple(pb.AuthUserGetResponse.FromString(response).roles)
 
     async def user_list(self) -> tuple[str, ...]:
-        response = await self._call("UserList", pb.AuthUserListRequest().SerializeToString())
+        response = await self._call("UserList", pb.AuthUserListRequest())
         return tuple(pb.AuthUserListResponse.FromString(response).users)
 
     async def user_change_password(self, name: str, password: str) -> None:
         """Change the password. The user's current tokens become invalid."""
         request = pb.AuthUserChangePasswordRequest(name=name, password=_checked(name, password))
-        await self._call("UserChangePassword", request.SerializeToString())
+        await self._call("UserChangePassword", request)
 
     async def user_grant_role(self, name: str, role: str) -> None:
-        await self._call("UserGrantRole", pb.AuthUserGrantRoleRequest(user=name, role=role).SerializeToString())
+        await self._call("UserGrantRole", pb.AuthUserGrantRoleRequest(user=name, role=role))
 
     async def user_revoke_role(self, name: str, role: str) -> None:
         """Raises RoleNotGranted."""
-        await self._call("UserRevokeRole", pb.AuthUserRevokeRoleRequest(name=name, role=role).SerializeToString())
+        await self._call("UserRevokeRole", pb.AuthUserRevokeRoleRequest(name=name, role=role))
 
     # -- roles
 
     async def role_add(self, role: str) -> None:
         """Add a role without permissions. Raises RoleAlreadyExist."""
-        await self._call("RoleAdd", pb.AuthRoleAddRequest(name=role).SerializeToString())
+        await self._call("RoleAdd", pb.AuthRoleAddRequest(name=role))
 
     async def role_delete(self, role: str) -> None:
         """Delete the role, and revoke it from all users that have it."""
-        await self._call("RoleDelete", pb.AuthRoleDeleteRequest(role=role).SerializeToString())
+        await self._call("RoleDelete", pb.AuthRoleDeleteRequest(role=role))
 
     async def role_get(self, role: str) -> tuple[Permission, ...]:
         """The role's permissions. Raises RoleNotFound."""
-        response = await self._call("RoleGet", pb.AuthRoleGetRequest(role=role).SerializeToString())
+        response = await self._call("RoleGet", pb.AuthRoleGetRequest(role=role))
         return tuple([_permission(each) for each in pb.AuthRoleGetResponse.FromString(response).perm])
 
     async def role_list(self) -> tuple[str, ...]:
-        response = await self._call("RoleList", pb.AuthRoleListRequest().SerializeToString())
+        response = await self._call("RoleList", pb.AuthRoleListRequest())
         return tuple(pb.AuthRoleListResponse.FromString(response).roles)
 
     async def role_grant_permission(self, role: str, permission: Permission) -> None:
@@ -115,8 +107,7 @@ class Auth:
             key=permission.key,
             range_end=permission.end or b"",
         )
-        request = pb.AuthRoleGrantPermissionRequest(name=role, perm=granted)
-        await self._call("RoleGrantPermission", request.SerializeToString())
+        await self._call("RoleGrantPermission", pb.AuthRoleGrantPermissionRequest(name=role, perm=granted))
 
     async def role_revoke_permission(
         self, role: str, key: KeyLike, end: KeyLike | None = None, *, prefix: bool = False
@@ -124,7 +115,7 @@ class Auth:
         """Remove the permission for exactly this key or range. Raises PermissionNotGranted if there is none."""
         start, stop = key_bounds(key, end, prefix=prefix)
         request = pb.AuthRoleRevokePermissionRequest(role=role, key=start, range_end=stop or b"")
-        await self._call("RoleRevokePermission", request.SerializeToString())
+        await self._call("RoleRevokePermission", request)
 
 
 def _checked(name: str, password: str) -> str:

@@ -14,6 +14,8 @@ from datetime import timedelta
 from types import EllipsisType
 from typing import TYPE_CHECKING, Any, Final, Protocol, Self, SupportsIndex, TypeAlias, TypeVar, cast
 
+from google.protobuf.message import Message
+
 from trimaran.api import errors
 from trimaran.api import messages as pb
 from trimaran_client import wire
@@ -323,6 +325,18 @@ class MappedWatch:
 
     async def receive(self) -> WatchBatch:
         return self._convert(await self._stream.receive())
+
+
+class ServiceCalls:
+    """The base of a class for the RPCs whose paths begin with `_SERVICE`."""
+
+    _SERVICE: str
+
+    def __init__(self, backend: Backend) -> None:
+        self._backend = backend
+
+    async def _call(self, method: str, request: Message, endpoint: str | None = None) -> bytes:
+        return await self._backend.call(self._SERVICE + method, request.SerializeToString(), endpoint=endpoint)
 
 
 def _checked_ttl(ttl_s: object) -> int:

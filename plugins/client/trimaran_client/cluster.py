@@ -10,23 +10,19 @@ from collections.abc import Iterable, Sequence
 
 from trimaran.api import messages as pb
 from trimaran.api.learner_policy import learner_policy
-from trimaran_client.backend import Backend
+from trimaran_client.backend import ServiceCalls
 from trimaran_client.values_cluster import Member, MemberAdded
 
-_CLUSTER = "/etcdserverpb.Cluster/"
 
-
-class Cluster:
-    def __init__(self, backend: Backend) -> None:
-        self._backend = backend
+class Cluster(ServiceCalls):
+    _SERVICE = "/etcdserverpb.Cluster/"
 
     async def members(self, *, linearizable: bool = True) -> tuple[Member, ...]:
         """All members. With `linearizable` False, one member responds from its local state, even without a quorum.
 
         etcd 3.4 always responds from its local state.
         """
-        request = pb.MemberListRequest(linearizable=linearizable)
-        response = await self._backend.call(_CLUSTER + "MemberList", request.SerializeToString())
+        response = await self._call("MemberList", pb.MemberListRequest(linearizable=linearizable))
         return _members(pb.MemberListResponse.FromString(response).members)
 
     async def add(self, peer_urls: Sequence[str], *, learner: bool = False) -> MemberAdded:
@@ -35,8 +31,7 @@ class Cluster:
         LearnerPolicy, which controls automatic promotion, is a setting of the new node, not of this call.
         Raises Unhealthy if the cluster could lose its quorum, PeerURLExist, MemberBadURLs, TooManyLearners.
         """
-        request = pb.MemberAddRequest(peerURLs=_urls(peer_urls), isLearner=learner)
-        data = await self._backend.call(_CLUSTER + "MemberAdd", request.SerializeToString())
+        data = await self._call("MemberAdd", pb.MemberAddRequest(peerURLs=_urls(peer_urls), isLearner=learner))
         response = pb.MemberAddResponse.FromString(data)
         return MemberAdded(_member(response.member), _members(response.members))
 
@@ -45,14 +40,12 @@ class Cluster:
 
         Raises MemberNotFound.
         """
-        request = pb.MemberRemoveRequest(ID=member_id)
-        response = await self._backend.call(_CLUSTER + "MemberRemove", request.SerializeToString())
+        response = await self._call("MemberRemove", pb.MemberRemoveRequest(ID=member_id))
         return _members(pb.MemberRemoveResponse.FromString(response).members)
 
     async def update(self, member_id: int, peer_urls: Sequence[str]) -> tuple[Member, ...]:
         """Replace the member's peer URLs. Returns all members."""
-        request = pb.MemberUpdateRequest(ID=member_id, peerURLs=_urls(peer_urls))
-        response = await self._backend.call(_CLUSTER + "MemberUpdate", request.SerializeToString())
+        response = await self._call("MemberUpdate", pb.MemberUpdateRequest(ID=member_id, peerURLs=_urls(peer_urls)))
         return _members(pb.MemberUpdateResponse.FromString(response).members)
 
     async def promote(self, member_id: int) -> tuple[Member, ...]:
@@ -60,8 +53,7 @@ class Cluster:
 
         Raises MemberNotLearner, or LearnerNotReady: retry later.
         """
-        request = pb.MemberPromoteRequest(ID=member_id)
-        response = await self._backend.call(_CLUSTER + "MemberPromote", request.SerializeToString())
+        response = await self._call("MemberPromote", pb.MemberPromoteRequest(ID=member_id))
         return _members(pb.MemberPromoteResponse.FromString(response).members)
 
 

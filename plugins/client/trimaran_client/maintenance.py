@@ -8,20 +8,18 @@ from __future__ import annotations
 
 from trimaran.api import messages as pb
 from trimaran.api.errors import ApiError
-from trimaran_client.backend import Backend, CallOptions
+from trimaran_client.backend import CallOptions, ServiceCalls
 from trimaran_client.snapshot import Snapshot
 from trimaran_client.timeouts import one_call
 from trimaran_client.values_maintenance import Alarm, AlarmKind, KeyspaceHash, Status
 
-_MAINTENANCE = "/etcdserverpb.Maintenance/"
 _KINDS = {int(kind): kind for kind in AlarmKind}
 #: No timeout, for calls whose duration depends on the size of the store.
 _UNBOUNDED = CallOptions()
 
 
-class Maintenance:
-    def __init__(self, backend: Backend) -> None:
-        self._backend = backend
+class Maintenance(ServiceCalls):
+    _SERVICE = "/etcdserverpb.Maintenance/"
 
     # -- alarms
 
@@ -47,7 +45,7 @@ class Maintenance:
             return tuple([alarm for alarm in await self.alarms() if await self.disarm(alarm)])
 
     async def _alarm(self, request: pb.AlarmRequest) -> tuple[Alarm, ...]:
-        response = await self._backend.call(_MAINTENANCE + "Alarm", request.SerializeToString())
+        response = await self._call("Alarm", request)
         alarms = pb.AlarmResponse.FromString(response).alarms
         return tuple([Alarm(each.memberID, _KINDS.get(each.alarm, each.alarm)) for each in alarms])
 
@@ -55,9 +53,7 @@ class Maintenance:
 
     async def status(self, endpoint: str | None = None) -> Status:
         """The state of a member. Works without a leader too."""
-        data = await self._backend.call(
-            _MAINTENANCE + "Status", pb.StatusRequest().SerializeToString(), endpoint=endpoint
-        )
+        data = await self._call("Status", pb.StatusRequest(), endpoint)
         return _status(pb.StatusResponse.FromString(data))
 
     async def defragment(self, endpoint: str | None = None) -> None:
@@ -65,13 +61,11 @@ class Maintenance:
 
         During the call, an etcd member serves no requests and a trimaran member does not write its state to disk.
         """
-        request = pb.DefragmentRequest().SerializeToString()
-        await self._backend.using(_UNBOUNDED).call(_MAINTENANCE + "Defragment", request, endpoint=endpoint)
+        await Maintenance(self._backend.using(_UNBOUNDED))._call("Defragment", pb.DefragmentRequest(), endpoint)
 
     async def hash_kv(self, revision: int = 0, endpoint: str | None = None) -> KeyspaceHash:
         """Hash all keys at `revision`, 0 for the newest. Raises FutureRev, or Compacted for a compacted revision."""
-        request = pb.HashKVRequest(revision=revision)
-        data = await self._backend.call(_MAINTENANCE + "HashKV", request.SerializeToString(), endpoint=endpoint)
+        data = await self._call("HashKV", pb.HashKVRequest(revision=revision), endpoint)
         response = pb.HashKVResponse.FromString(data)
         return KeyspaceHash(response.header.member_id, response.hash, response.compact_revision, response.hash_revision)
 
@@ -89,8 +83,7 @@ class Maintenance:
         with one_call(self._backend, "move_leader"):
             if endpoint is None:
                 endpoint = await self._leader_endpoint()
-            request = pb.MoveLeaderRequest(targetID=member_id)
-            await self._backend.call(_MAINTENANCE + "MoveLeader", request.SerializeToString(), endpoint=endpoint)
+            await self._call("MoveLeader", pb.MoveLeaderRequest(targetID=member_id), endpoint)
 
     async def _leader_endpoint(self) -> str | None:
         endpoints = self._backend.endpoints
@@ -120,7 +113,7 @@ class Maintenance:
         return await self._downgrade(pb.DowngradeRequest(action=pb.DowngradeRequest.CANCEL))
 
     async def _downgrade(self, request: pb.DowngradeRequest) -> str:
-        response = await self._backend.call(_MAINTENANCE + "Downgrade", request.SerializeToString())
+        response = await self._call("Downgrade", request)
         return pb.DowngradeResponse.FromString(response).version
 
 

@@ -27,9 +27,6 @@ P = ParamSpec("P")
 class BlockingRemoteClient(OpenClient):
     """A client of the cluster at the given endpoints."""
 
-    def __init__(self, portal: Portal[RemoteClient], inner: RemoteClient) -> None:
-        super().__init__(portal, inner)
-
     @property
     def _remote(self) -> RemoteClient:
         return cast(RemoteClient, self.inner)

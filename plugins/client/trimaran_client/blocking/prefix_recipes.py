@@ -208,9 +208,7 @@ class BlockingLeasingClient(BlockingClient):
         super().__init__(portal, inner)
         self._leasing = inner
 
-    @property
-    def lease_id(self) -> int:
-        return self._leasing.lease_id
+    lease_id = Forwarded[int]()
 
     def owns(self, key: KeyLike) -> bool:
         """Same as LeasingClient.owns."""

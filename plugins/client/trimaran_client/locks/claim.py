@@ -12,6 +12,7 @@ order).
 
 from __future__ import annotations
 
+from abc import abstractmethod
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
@@ -157,6 +158,38 @@ class Claim:
                 self.lose(f"its key can no longer be watched ({error})")
             else:  # a restored key may be behind that of an earlier holder again
                 self.lose("its key was deleted" if was_deleted else "the store was restored or replaced")
+
+
+class Holder:
+    """What a lock and a leadership offer of their claim."""
+
+    @abstractmethod
+    def _held(self) -> Claim: ...
+
+    @property
+    def key(self) -> bytes:
+        return self._held().key
+
+    @property
+    def fencing_token(self) -> int:
+        """The create revision of its key: higher for each later holder."""
+        return self._held().create_revision
+
+    @property
+    def held(self) -> Compare:
+        """True as long as it is held: `await client.txn(compare=[lock.held], success=[...])` writes only then."""
+        return self._held().held
+
+    async def wait_lost(self) -> None:
+        await self._held().wait_lost()
+
+    def check(self) -> None:
+        """Raise LockLost or LeadershipLost if it is lost."""
+        self._held().check()
+
+    def cancel_on_loss(self) -> AbstractContextManager[anyio.CancelScope]:
+        """`with lock.cancel_on_loss():` cancels the block at a loss, and then raises LockLost or LeadershipLost."""
+        return self._held().cancel_on_loss()
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,20 +10,17 @@ Source: etcd client/v3/concurrency/election.go.
 from __future__ import annotations
 
 from collections import deque
-from contextlib import AbstractContextManager
 from dataclasses import dataclass, replace
 from datetime import timedelta
 from types import TracebackType
 
-import anyio
-
 from trimaran.api.errors import Compacted, ElectionNoLeader, ElectionNotLeader, FutureRev
 from trimaran_client.durations import seconds, whole_seconds
-from trimaran_client.locks.claim import Claim, enter
+from trimaran_client.locks.claim import Claim, Holder, enter
 from trimaran_client.locks.deadline import first_of, responding_within, waiting_for
 from trimaran_client.locks.session import TTL_S, BaseSession, SessionClient
 from trimaran_client.locks.waiting import read_again
-from trimaran_client.requests import Compare, KeyLike, Put, encode_key
+from trimaran_client.requests import KeyLike, Put, encode_key
 from trimaran_client.timeouts import one_call
 from trimaran_client.values import EventKind, KeyValue
 from trimaran_client.watching import outlasting
@@ -94,7 +91,7 @@ class Election:
         return f"election {self.prefix[:-1].decode(errors='backslashreplace')}"
 
 
-class Leadership:
+class Leadership(Holder):
     """Leading does not make writes safe: compare `held` in the transaction, or pass on the `fencing_token`."""
 
     def __init__(self, claim: Claim) -> None:
@@ -126,33 +123,11 @@ class Leadership:
         return self._claim.session
 
     @property
-    def key(self) -> bytes:
-        return self._claim.key
-
-    @property
-    def fencing_token(self) -> int:
-        """The create revision of the leader's key: higher for each later leader."""
-        return self._claim.create_revision
-
-    @property
-    def held(self) -> Compare:
-        """True as long as it leads: `await client.txn(compare=[leadership.held], success=[...])`."""
-        return self._claim.held
-
-    @property
     def lost(self) -> bool:
         return self._claim.lost
 
-    async def wait_lost(self) -> None:
-        await self._claim.wait_lost()
-
-    def check(self) -> None:
-        """Raise LeadershipLost if the leadership is lost."""
-        self._claim.check()
-
-    def cancel_on_loss(self) -> AbstractContextManager[anyio.CancelScope]:
-        """`with leadership.cancel_on_loss():` cancels the block if the leadership is lost, and raises its error."""
-        return self._claim.cancel_on_loss()
+    def _held(self) -> Claim:
+        return self._claim
 
 
 class Campaign:

@@ -11,28 +11,25 @@ Source: etcd client/v3/concurrency/mutex.go.
 
 from __future__ import annotations
 
-from contextlib import AbstractContextManager
 from datetime import timedelta
 from types import TracebackType
 from typing import TYPE_CHECKING
-
-import anyio
 
 from trimaran.api.errors import ApiError
 from trimaran_client.detached import undo_if_missed
 from trimaran_client.durations import seconds
 from trimaran_client.lifetime import NotOpen
-from trimaran_client.locks.claim import Claim, enter
+from trimaran_client.locks.claim import Claim, Holder, enter
 from trimaran_client.locks.deadline import responding_within, waiting_for
 from trimaran_client.locks.session import TTL_S, BaseSession, SessionClient
-from trimaran_client.requests import Compare, KeyLike, encode_key
+from trimaran_client.requests import KeyLike, encode_key
 
 
 class LockLost(ApiError):
     """The lock was lost without `release`: its key was deleted, or its session was lost."""
 
 
-class Mutex:
+class Mutex(Holder):
     """`async with session.lock("jobs") as lock:`, or `acquire`, `try_acquire` and `release`.
 
     Holding the lock does not make writes safe, because this process may be paused for longer than the lease lasts. Put
@@ -107,20 +104,6 @@ class Mutex:
         self._forget(claim)
 
     @property
-    def key(self) -> bytes:
-        return self._held().key
-
-    @property
-    def fencing_token(self) -> int:
-        """The create revision of the lock's key: higher for each later holder."""
-        return self._held().create_revision
-
-    @property
-    def held(self) -> Compare:
-        """True as long as the lock is held: `await client.txn(compare=[lock.held], success=[...])` writes only then."""
-        return self._held().held
-
-    @property
     def acquired(self) -> bool:
         """Whether it was acquired and not released since, even if it is lost."""
         return self._claim is not None
@@ -129,17 +112,6 @@ class Mutex:
     def lost(self) -> bool:
         """Whether it was acquired and then lost. Compares the lease's deadline with the clock."""
         return self._claim is not None and self._claim.lost
-
-    async def wait_lost(self) -> None:
-        await self._held().wait_lost()
-
-    def check(self) -> None:
-        """Raise LockLost if the lock is lost."""
-        self._held().check()
-
-    def cancel_on_loss(self) -> AbstractContextManager[anyio.CancelScope]:
-        """`with lock.cancel_on_loss():` cancels the block if the lock is lost, and then raises LockLost."""
-        return self._held().cancel_on_loss()
 
     @property
     def _what(self) -> str:

@@ -86,12 +86,7 @@ def public(name: str, of: type) -> bool:
 
 def members(of: type) -> dict[str, Any]:
     """Its own, and those of the bases that programs never use alone."""
-    return {
-        name: member
-        for each in reversed(of.__mro__)
-        if each is of or each.__name__ in BASES
-        for name, member in vars(each).items()
-    }
+    return (members(of.__base__) if of.__base__.__name__ in BASES else {}) | dict(vars(of))
 
 
 def given_by(of: type) -> Iterator[type]:
