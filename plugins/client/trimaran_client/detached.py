@@ -194,7 +194,7 @@ class _Task(Detachment, Generic[T]):
         except BaseException as error:
             self.abandon()
             if isinstance(error, asyncio.CancelledError):
-                await self._wait_briefly(self.ended, timeout_s)
+                await self._wait_briefly(self.ended, ends_at - anyio.current_time())
             raise
         if not self.responded.is_set():
             self.abandon()

@@ -29,15 +29,8 @@ class Maintenance(ServiceCalls):
 
     async def disarm(self, alarm: Alarm) -> bool:
         """Clear one alarm; returns whether it was active. It is raised again if its cause remains."""
-        return bool(
-            await self._alarm(
-                pb.AlarmRequest(
-                    action=pb.AlarmRequest.DEACTIVATE,
-                    memberID=alarm.member_id,
-                    alarm=int(alarm.kind),
-                )
-            )
-        )
+        request = pb.AlarmRequest(action=pb.AlarmRequest.DEACTIVATE, memberID=alarm.member_id, alarm=int(alarm.kind))
+        return bool(await self._alarm(request))
 
     async def disarm_all(self) -> tuple[Alarm, ...]:
         """Clear all active alarms, one after the other. Returns the alarms that this call has cleared."""

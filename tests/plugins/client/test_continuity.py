@@ -190,6 +190,8 @@ async def test_lock_is_lost_even_if_the_restored_store_has_its_key(server, tmp_p
                 member.start()
                 await lock.wait_lost()
                 assert await client.get(lock.key)
+                assert not await client.txn(compare=[lock.held])
+            assert [kv.key for kv in await client.get_prefix("lock/")] == [b"lock/earlier"]
 
 
 @pytest.mark.anyio

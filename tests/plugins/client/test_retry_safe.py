@@ -42,6 +42,7 @@ SAFE = {
     "while the alarm is on, entries are rejected instead of applied": "Corrupt",
     "it is returned only for reads": """
         ElectionNoLeader RangeStreamSorted RangeStreamFiltered WatchCompacted OrderingViolation HistoryCompacted TimesUnavailable
+        StoreReplaced
     """,
     "no server has acted on it": "NotSent OldCluster Abandoned",
 }

@@ -46,7 +46,7 @@ class _Cancellation:
         if self.task.cancelling() != count:  # let any other cancellation arrive first, or asyncio would merge the two
             self.task.get_loop().call_soon(self._send, self.task.cancelling())
             return
-        self.count_before = count
+        self.count_before, self._held_before = count, list(_held_by(self.task))
         counts = {task: task.cancelling() for task in asyncio.all_tasks()} if count else {}
         self.task.cancel(self._message)  # asyncio passes it on to the tasks that this one awaits
         reached = [task for task, before in counts.items() if task.cancelling() > before]
@@ -56,7 +56,9 @@ class _Cancellation:
     def _resend_if_dropped(self, *, was_missing: bool = False) -> None:
         """Looks twice, because no coroutine holds the error while it passes from one task to another."""
         held = (each for task in asyncio.all_tasks() if task.cancelling() for each in _held_by(task))
-        is_missing = not (any(map(_is_cancellation, _held_by(self.task))) or any(map(self._has_caused, held)))
+        # A TaskGroup replaces the cancellation with the errors of its children.
+        own = (each for each in _held_by(self.task) if isinstance(each, asyncio.CancelledError | BaseExceptionGroup))
+        is_missing = all(each in self._held_before for each in own) and not any(map(self._has_caused, held))
         if is_missing and was_missing:
             self.count_before = None
             self._send(self.task.uncancel())

@@ -12,7 +12,7 @@ order).
 
 from __future__ import annotations
 
-from abc import abstractmethod
+from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
@@ -50,6 +50,8 @@ class Claim:
         self.create_revision = create_revision
         self.left = False
         self._what = what
+        self._backend = session.client.backend
+        self._generation, self._lease_id = self._backend.generation, session.lease_id
         self.is_leaving = False
         self._loss = Loss(lost_error, self._expired)
         self._watching = anyio.CancelScope()
@@ -58,7 +60,8 @@ class Claim:
     @property
     def held(self) -> Compare:
         """True as long as the claim is held: for transactions that must not run without it."""
-        return Key(self.key).create_revision == self.create_revision
+        is_current = self._generation == self._backend.generation  # a restored store uses the same revisions again
+        return Key(self.key).create_revision == (self.create_revision if is_current else -1)
 
     @property
     def fencing_token(self) -> int:
@@ -133,7 +136,9 @@ class Claim:
         client = self.session.client
 
         async def delete() -> TxnResult:
-            result = await client.txn(compare=[self.held], success=[*ops, *last_ops, Delete(self.key)])
+            is_current = self._generation == self._backend.generation
+            is_own = self.held if is_current else Key(self.key).lease == self._lease_id
+            result = await client.txn(compare=[is_own], success=[*ops, *last_ops, Delete(self.key)])
             self.left = True
             return result
 
@@ -160,7 +165,7 @@ class Claim:
                 self.lose("its key was deleted" if was_deleted else "the store was restored or replaced")
 
 
-class Holder:
+class Holder(ABC):
     """What a lock and a leadership offer of their claim."""
 
     @abstractmethod

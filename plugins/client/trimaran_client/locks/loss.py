@@ -8,7 +8,7 @@ for `happened` and `check`, which change nothing.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, nullcontext
+from contextlib import contextmanager, nullcontext, suppress
 
 import anyio
 
@@ -64,7 +64,8 @@ class Loss:
         """
         self.check()
         scope = anyio.CancelScope()
-        with cancellable_once(self.check) if in_asyncio_task() else nullcontext(scope.cancel) as cancel, scope:
+        once = cancellable_once(lambda: self._raise_after(scope))
+        with once if in_asyncio_task() else nullcontext(scope.cancel) as cancel, scope:
             self._blocks[scope] = cancel
             try:
                 yield scope
@@ -72,3 +73,10 @@ class Loss:
                 del self._blocks[scope]
         if scope.cancelled_caught:
             self.check()
+
+    def _raise_after(self, scope: anyio.CancelScope) -> None:
+        """Programs read `cancelled_caught` afterwards, although the cancellation has not come through the scope."""
+        scope.cancel()
+        with suppress(AttributeError):  # anyio has no public setter; a change there must not hide the loss
+            scope._cancelled_caught = True  # type: ignore[attr-defined]
+        self.check()

@@ -83,7 +83,8 @@ class Job(Claim):
                 result = await retry_during_outage(client.backend, acknowledge)
         finally:
             self._ack_is_running = False
-        if not result and all(kv.create_revision != self.create_revision for kv in cast(RangePage, result.results[0])):
+        found = () if result else cast(RangePage, result.results[0]).kvs  # an earlier attempt may have been applied
+        if not (result or any(kv.lease == self._lease_id and kv.value == _DONE for kv in found)):
             self.lose("its lease has ended")
             self.check()
         self.is_settled = True

@@ -234,6 +234,21 @@ async def test_body_that_drops_the_cancellation_is_cancelled_again(start):
 
 
 @in_asyncio
+async def test_earlier_cancellation_in_a_variable_is_not_taken_for_a_clean_up():
+    async def body(done):
+        result_of_a_child = asyncio.CancelledError()
+        with suppress(asyncio.CancelledError):
+            await asyncio.Event().wait()
+        await wait_then_clean_up(done)
+        return result_of_a_child
+
+    task = await holder(loss := Loss(LockLost), nothing, body, [])
+    loss.report("lost")
+    with pytest.raises(LockLost):
+        await task
+
+
+@in_asyncio
 async def test_outer_loss_is_raised_if_an_inner_clean_up_replaces_the_cancellation():
     async def body(done):
         with suppress(ValueError), (inner := Loss(LockLost)).cancelling():

@@ -9,7 +9,6 @@ import sys
 from importlib import import_module
 
 import trimaran.recipes
-import trimaran_client.recipes
 
 
 def test_every_listed_name_can_be_imported() -> None:
@@ -20,8 +19,9 @@ def test_every_listed_name_can_be_imported() -> None:
 
 def test_every_recipe_error_is_exported() -> None:
     raised = set()
-    for found in pkgutil.iter_modules(trimaran_client.recipes.__path__):
-        module = import_module(f"trimaran_client.recipes.{found.name}")
+    packages = [import_module(f"trimaran_client.{name}") for name in ("locks", "following", "recipes")]
+    for found in (found for each in packages for found in pkgutil.iter_modules(each.__path__, f"{each.__name__}.")):
+        module = import_module(found.name)
         for name, value in vars(module).items():
             if inspect.isclass(value) and issubclass(value, BaseException) and value.__module__ == module.__name__:
                 raised.add(value.__bases__[0].__name__ if name.startswith("_") else name)

@@ -7,9 +7,9 @@ from dataclasses import replace
 from itertools import count, islice
 
 import pytest
-from trimaran_client.recipes.loss import Loss
 
 from tests.system.mutations.inject import Mutation, mutated
+from trimaran_client.locks.loss import Loss
 from trimaran_testing.sim.plan import make_plan
 from trimaran_testing.sim.plan_types import Kept, RunSettings
 from trimaran_testing.sim.programs.known_faults import FOUND_BY_PROGRAMS
@@ -348,6 +348,12 @@ ASYNCIO_BUGS = [
         lambda plan: loses_locks(plan) and habits_of(plan).awaits_in_finally,
         "loss cancels once",
         id="a loss cancels the clean-up too",
+    ),
+    pytest.param(
+        [Mutation("a loss cancels nothing", Loss.report, "cancel()", "pass")],
+        loses_locks,
+        "loss is raised.*still running",
+        id="a loss cancels nothing",
     ),
 ]
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractContextManager, suppress
+from functools import partial
 from typing import Final, Protocol
 
 from trimaran.api.errors import ApiError
@@ -13,6 +14,8 @@ from trimaran_testing.sim.programs.tasks import WORKLOAD_TASK, in_asyncio
 
 LOSS_RAISED: Final = "loss is raised"
 CANCELS_ONCE: Final = "loss cancels once"
+#: Enough for the grace period of an interrupted call, and for sending a dropped cancellation again.
+_STOP_S: Final = 2.5
 
 Body = Callable[[], Awaitable[object]]
 
@@ -20,12 +23,14 @@ Body = Callable[[], Awaitable[object]]
 class Held(Protocol):
     def cancel_on_loss(self) -> AbstractContextManager[object]: ...
 
+    async def wait_lost(self) -> None: ...
+
 
 async def until_lost(program: Program, held: Held, body: Body) -> None:
     """Only the death of the program may cancel this."""
     with suppress(ApiError):  # the loss
         if in_asyncio():
-            await _run_checked(program, held, body)
+            await _run_checked(program, held, partial(_run_until_cancelled, program, held, body))
         else:
             with held.cancel_on_loss():
                 await body()
@@ -44,6 +49,21 @@ async def _run_checked(program: Program, held: Held, body: Body) -> None:
         program.fail(LOSS_RAISED, f"cancel_on_loss raised CancelledError {where}")
         raise
     program.fail(LOSS_RAISED, f"cancel_on_loss raised nothing {where}, although it has cancelled the block")
+
+
+async def _run_until_cancelled(program: Program, held: Held, body: Body) -> None:
+    async def check() -> None:
+        await held.wait_lost()
+        pauses = program.process.pauses
+        await asyncio.sleep(_STOP_S)
+        if program.process.pauses == pauses:
+            program.fail(LOSS_RAISED, f"the body of cancel_on_loss is still running {_STOP_S} s after the loss")
+
+    checking = asyncio.create_task(check(), name=WORKLOAD_TASK)
+    try:
+        await body()
+    finally:
+        checking.cancel()
 
 
 class _StepError(Exception):
