@@ -191,7 +191,12 @@ async def test_lock_is_lost_even_if_the_restored_store_has_its_key(server, tmp_p
                 await lock.wait_lost()
                 assert await client.get(lock.key)
                 assert not await client.txn(compare=[lock.held])
+                claim = lock._held()
             assert [kv.key for kv in await client.get_prefix("lock/")] == [b"lock/earlier"]
+            await client.delete("lock/earlier")
+            async with session.lock("lock") as later:
+                await claim.leave()
+                assert await client.txn(compare=[later.held])
 
 
 @pytest.mark.anyio

@@ -38,34 +38,31 @@ class _Cancellation:
     def request(self, block: object, count: int) -> None:
         self.requests.add(block)
         # From a callback, the task is suspended, and so cannot leave the block before the cancellation arrives.
-        self.task.get_loop().call_soon(self._send, count)
+        self.task.get_loop().call_soon(self._send, count, _CHECK_S)
 
-    def _send(self, count: int) -> None:
+    def _send(self, count: int, check_s: float) -> None:
         if not self.requests or self.count_before is not None:
             return
         if self.task.cancelling() != count:  # let any other cancellation arrive first, or asyncio would merge the two
-            self.task.get_loop().call_soon(self._send, self.task.cancelling())
+            self.task.get_loop().call_soon(self._send, self.task.cancelling(), check_s)
             return
         self.count_before, self._held_before = count, list(_held_by(self.task))
         counts = {task: task.cancelling() for task in asyncio.all_tasks()} if count else {}
         self.task.cancel(self._message)  # asyncio passes it on to the tasks that this one awaits
         reached = [task for task, before in counts.items() if task.cancelling() > before]
         self._has_interrupted_clean_up = any(_is_cancellation(each) for task in reached for each in _held_by(task))
-        self._check = self.task.get_loop().call_later(_CHECK_S, self._resend_if_dropped)
+        self._check = self.task.get_loop().call_later(check_s, self._resend_if_dropped, check_s, False)
 
-    def _resend_if_dropped(self, *, was_missing: bool = False) -> None:
+    def _resend_if_dropped(self, check_s: float, was_missing: bool) -> None:
         """Looks twice, because no coroutine holds the error while it passes from one task to another."""
         held = (each for task in asyncio.all_tasks() if task.cancelling() for each in _held_by(task))
-        # A TaskGroup replaces the cancellation with the errors of its children.
-        own = (each for each in _held_by(self.task) if isinstance(each, asyncio.CancelledError | BaseExceptionGroup))
+        own = filter(_is_cancellation, _held_by(self.task))
         is_missing = all(each in self._held_before for each in own) and not any(map(self._has_caused, held))
         if is_missing and was_missing:
             self.count_before = None
-            self._send(self.task.uncancel())
+            self._send(self.task.uncancel(), _CHECK_S / 20)  # soon enough to reach the pause of a loop that retries
         else:
-            self._check = self.task.get_loop().call_later(
-                _CHECK_S, partial(self._resend_if_dropped, was_missing=is_missing)
-            )
+            self._check = self.task.get_loop().call_later(check_s, self._resend_if_dropped, check_s, is_missing)
 
     def _has_caused(self, error: BaseException) -> bool:
         return any(

@@ -132,12 +132,15 @@ class Claim:
         self._watching.cancel()
         if not self.is_leaving:  # afterwards, the key may belong to another claim
             self.session.forget(self.key)
-        self.is_leaving = True
+        is_first, self.is_leaving = not self.is_leaving, True
         client = self.session.client
 
         async def delete() -> TxnResult:
-            is_current = self._generation == self._backend.generation
-            is_own = self.held if is_current else Key(self.key).lease == self._lease_id
+            # A restored store may have the session's key from an earlier claim, or another consumer's with this revision.
+            kv = await client.get(self.key) if is_first and self._generation != self._backend.generation else None
+            is_own = (
+                Key(kv.key).create_revision == kv.create_revision if kv and kv.lease == self._lease_id else self.held
+            )
             result = await client.txn(compare=[is_own], success=[*ops, *last_ops, Delete(self.key)])
             self.left = True
             return result
