@@ -186,7 +186,8 @@ def test_generator_that_the_loop_closes_releases_its_lock(node: Any, caplog: pyt
         return generator
 
     asyncio.run(main())
-    assert ([kv.key for kv in node.get_prefix("")], node.leases(), caplog.messages) == ([b"stopped"], (), [])
+    logged = [each.message for each in caplog.records if each.name != "trimaran"]  # the node reports slow requests
+    assert ([kv.key for kv in node.get_prefix("")], node.leases(), logged) == ([b"stopped"], (), [])
 
 
 def test_closed_client_does_not_keep_its_loop(node: Any) -> None:

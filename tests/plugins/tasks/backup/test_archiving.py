@@ -109,6 +109,7 @@ def test_destination_that_hangs_or_fails_delays_no_write_and_loses_no_change(tmp
 
     with archiving(tmp_path / "data", url) as node:
         archived(url)
+        wait_for("the end of the first review", lambda: metrics(node).get("newest_revision"))
         with monkeypatch.context() as patch:
             patch.setattr(directory.Directory, "create", hang)
             try:
