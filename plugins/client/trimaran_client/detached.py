@@ -28,6 +28,7 @@ import anyio
 import anyio.lowlevel
 
 from trimaran.api.errors import ApiError, Canceled
+from trimaran_client import timeouts
 from trimaran_client.closed import ClientClosed, running_loop
 from trimaran_client.log_relay import LOG
 from trimaran_client.tasks import spawn, wait_uninterrupted
@@ -122,11 +123,8 @@ class DetachedCalls:
         return [task for task, loop in self.running.copy().items() if loop == own]
 
 
-class Owner(Protocol):
+class Owner(timeouts.HasTimeout, Protocol):
     """The part of a Backend that this module needs."""
-
-    @property
-    def call_timeout_s(self) -> float | None: ...
 
     @property
     def detached_calls(self) -> DetachedCalls | None: ...

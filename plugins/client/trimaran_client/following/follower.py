@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, nullcontext
 from typing import Generic, Self, TypeVar
@@ -55,7 +56,7 @@ class Follower:
             raise self._error
 
 
-class ValueFollower(Follower, Generic[T]):
+class ValueFollower(Follower, ABC, Generic[T]):
     """A follower of one value. Each loop over it has its own position; all direct calls of `anext` share another."""
 
     #: The number of values so far.
@@ -70,8 +71,8 @@ class ValueFollower(Follower, Generic[T]):
         self._shared = self._shared or Values(self)
         return await anext(self._shared)
 
-    def _current(self) -> T:
-        raise NotImplementedError
+    @abstractmethod
+    def _current(self) -> T: ...
 
     def _publish(self) -> None:
         self._version += 1

@@ -22,6 +22,8 @@ from typing import Any, Final
 
 #: The interval between checks that a cancellation was not dropped.
 _CHECK_S: Final = 0.5
+#: The longest wait for the clean-up of another cancellation. It outlasts the grace period of an interrupted call.
+_DEFER_S: Final = 2.0
 _CURRENT: Final[ContextVar[_Cancellation | None]] = ContextVar("CANCELLATION", default=None)
 
 
@@ -37,6 +39,7 @@ class _Cancellation:
 
     def request(self, block: object, count: int) -> None:
         self.requests.add(block)
+        self._count_on_entry, self._defer_until = count, self.task.get_loop().time() + _DEFER_S
         # From a callback, the task is suspended, and so cannot leave the block before the cancellation arrives.
         self.task.get_loop().call_soon(self._send, count, _CHECK_S)
 
@@ -46,12 +49,17 @@ class _Cancellation:
         if self.task.cancelling() != count:  # let any other cancellation arrive first, or asyncio would merge the two
             self.task.get_loop().call_soon(self._send, self.task.cancelling(), check_s)
             return
-        self.count_before, self._held_before = count, list(_held_by(self.task))
+        loop, held = self.task.get_loop(), list(_held_by(self.task))
+        if count > self._count_on_entry + 1 and any(map(_is_cancellation, held)) and loop.time() < self._defer_until:
+            # A timeout and a stale count look like a timeout merged with the program's cancellation, until it has ended.
+            loop.call_later(_CHECK_S / 100, self._send, -1, check_s)
+            return
+        self.count_before, self._held_before = count, held
         counts = {task: task.cancelling() for task in asyncio.all_tasks()} if count else {}
         self.task.cancel(self._message)  # asyncio passes it on to the tasks that this one awaits
         reached = [task for task, before in counts.items() if task.cancelling() > before]
         self._has_interrupted_clean_up = any(_is_cancellation(each) for task in reached for each in _held_by(task))
-        self._check = self.task.get_loop().call_later(check_s, self._resend_if_dropped, check_s, False)
+        self._check = loop.call_later(check_s, self._resend_if_dropped, check_s, False)
 
     def _resend_if_dropped(self, check_s: float, was_missing: bool) -> None:
         """Looks twice, because no coroutine holds the error while it passes from one task to another."""

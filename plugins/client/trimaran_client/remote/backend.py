@@ -129,7 +129,7 @@ class RemoteBackend(Backend):
         return wire.decode(op, response)
 
     async def _note(self, response: bytes, bound: int, key_read: KeyLike | None) -> None:
-        """Etcd's leasing proxy repeats an old header for a single key, so a read of a range must confirm a lower revision."""
+        """The leasing proxy of etcd repeats an old header for a single key, so a range read must confirm a lower revision."""
         if (header := wire.header(response)).revision < bound and key_read is not None:
             request = Get(key_read, encode_key(key_read) + b"\0", count_only=True)
             header = wire.header(await self.caller.unary(*wire.encode(request), self.options))

@@ -156,6 +156,45 @@ async def test_cancellation_of_the_program_is_raised_in_any_turn_near_the_loss(s
         assert task.cancelled(), distance
 
 
+@each_start
+@pytest.mark.parametrize("is_cancelled_too", [False, True])
+@pytest.mark.parametrize("distance", range(5))
+@in_asyncio
+async def test_loss_during_the_clean_up_of_a_timeout(start, is_cancelled_too, distance, monkeypatch):
+    async def body(timeouts):
+        with suppress(TimeoutError):
+            async with asyncio.timeout(None) as timeout:
+                timeouts.append(timeout)
+                await wait_then_clean_up([])
+        await asyncio.Event().wait()
+
+    monkeypatch.undo()
+    task = await holder(loss := Loss(LockLost), start, body, timeouts := [])
+    timeouts[0].reschedule(0)
+    if is_cancelled_too:
+        task.cancel()
+    await turns(distance)
+    loss.report("lost")
+    with pytest.raises(asyncio.CancelledError if is_cancelled_too else LockLost):
+        await task
+
+
+@in_asyncio
+async def test_loss_interrupts_the_endless_clean_up_of_a_timeout(monkeypatch):
+    async def body(done):
+        async with asyncio.timeout(0):
+            try:
+                await asyncio.Event().wait()
+            finally:
+                await wait_then_clean_up(done)
+
+    monkeypatch.setattr("trimaran_client.locks.cancelling._DEFER_S", 0.01)
+    task = await holder(loss := Loss(LockLost), catch_a_cancellation, body, done := [])
+    loss.report("lost")
+    await asyncio.gather(task, return_exceptions=True)
+    assert done == ["cleaned up"]
+
+
 @pytest.mark.parametrize("distance", range(4))
 @pytest.mark.parametrize("order", [1, -1])
 @in_asyncio

@@ -37,7 +37,7 @@ class SimulatedEventLoop(asyncio.SelectorEventLoop):
         self._simulated_clock = clock
         self._seen_tasks: WeakKeyDictionary[asyncio.Task[Any], None] = WeakKeyDictionary()
         super().__init__(_Selector(descriptors, self._selected))
-        self.set_debug(False)  # whatever the environment says
+        self.set_debug(False)  # even with PYTHONASYNCIODEBUG
 
     def turn(self) -> None:
         """Poll the sockets, and run the callbacks and timers that are due."""
