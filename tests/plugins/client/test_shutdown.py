@@ -14,6 +14,7 @@ from unittest import mock
 import pytest
 
 import trimaran
+from tests.servers import without_slowness
 from trimaran import recipes
 from trimaran.client import TEXT
 
@@ -186,7 +187,7 @@ def test_generator_that_the_loop_closes_releases_its_lock(node: Any, caplog: pyt
         return generator
 
     asyncio.run(main())
-    logged = [each.message for each in caplog.records if each.name != "trimaran"]  # the node reports slow requests
+    logged = list(filter(without_slowness, caplog.messages))
     assert ([kv.key for kv in node.get_prefix("")], node.leases(), logged) == ([b"stopped"], (), [])
 
 

@@ -16,6 +16,7 @@ import pytest
 
 from tests.plugins.client.blocking.ends import BlockingEnd, calls_under_way, in_thread, nothing_pending, until
 from tests.plugins.client.ends import SOON_S, End
+from tests.servers import without_slowness
 from trimaran_client import BlockingClient, ClientClosed, Event, ForkedClient, connect_blocking, errors
 from trimaran_client.blocking.recipes import BlockingBarrier, BlockingQueue, BlockingTransaction, stm_blocking
 from trimaran_client.threads.crossing import wait_any
@@ -180,9 +181,8 @@ def test_iterating_thread_stops_with_its_client_and_logs_one_line(
         following = in_thread(follow)
         until(lambda: calls_under_way(opened.client) > 1)
     assert following.result(SOON_S) == []
-    assert [record.getMessage() for record in caplog.records if record.levelname == "WARNING"] == [
-        "BlockingWatch stopped: the client is closed"
-    ]
+    logged = [record.getMessage() for record in caplog.records if record.levelname == "WARNING"]
+    assert list(filter(without_slowness, logged)) == ["BlockingWatch stopped: the client is closed"]
 
 
 def test_call_after_close_is_retry_safe(tmp_path: Path) -> None:
