@@ -38,8 +38,9 @@ class _Cancellation:
         self._message = f"cancelled by cancel_on_loss {id(self):x}"
 
     def request(self, block: object, count: int) -> None:
+        self._count_on_entry: int = min(count, self._count_on_entry) if self.requests else count
+        self._defer_until = self.task.get_loop().time() + _DEFER_S
         self.requests.add(block)
-        self._count_on_entry, self._defer_until = count, self.task.get_loop().time() + _DEFER_S
         # From a callback, the task is suspended, and so cannot leave the block before the cancellation arrives.
         self.task.get_loop().call_soon(self._send, count, _CHECK_S)
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from functools import wraps
 
 import anyio
@@ -157,12 +157,13 @@ async def test_cancellation_of_the_program_is_raised_in_any_turn_near_the_loss(s
 
 
 @each_start
+@pytest.mark.parametrize("is_nested", [False, True])
 @pytest.mark.parametrize("is_cancelled_too", [False, True])
 @pytest.mark.parametrize("distance", range(5))
 @in_asyncio
-async def test_loss_during_the_clean_up_of_a_timeout(start, is_cancelled_too, distance, monkeypatch):
+async def test_loss_during_the_clean_up_of_a_timeout(start, is_nested, is_cancelled_too, distance, monkeypatch):
     async def body(timeouts):
-        with suppress(TimeoutError):
+        with suppress(TimeoutError), loss.cancelling() if is_nested else nullcontext():
             async with asyncio.timeout(None) as timeout:
                 timeouts.append(timeout)
                 await wait_then_clean_up([])
