@@ -91,7 +91,7 @@ class DataDir:
         """
         wanted = {"log": log, "state": state}
         try:
-            found = _read_format(self.path)
+            found = read_format(self.path)
             used = self._has_stores()
         except OSError as error:
             raise StorageError(f"data directory {self.path} cannot be read: {error.strerror or error}") from error
@@ -137,7 +137,7 @@ class DataDir:
             return self.path
         try:
             if chosen and (wal_dir is None or link.resolve() == wal_dir.resolve()):
-                _write_format(self.path, _read_format(self.path))
+                _write_format(self.path, read_format(self.path))
                 return link
             assert wal_dir is not None
             if chosen or self._has_stores():
@@ -151,7 +151,7 @@ class DataDir:
                     f"--wal-dir {wal_dir} is not empty (it contains {found[0]!r}), but this member is new: choose another directory"
                 )
             link.symlink_to(wal_dir.resolve())
-            _write_format(self.path, _read_format(self.path))
+            _write_format(self.path, read_format(self.path))
         except OSError as error:
             raise StorageError(f"--wal-dir {wal_dir} cannot be used: {error.strerror or error}") from error
         return link
@@ -303,7 +303,7 @@ def _check_ours(path: Path) -> bool:
     """True if the directory has no data and must be marked, False if it is trimaran's; raises for any other."""
     names = set(os.listdir(path))
     if _FORMAT in names:
-        _read_format(path)
+        read_format(path)
         return False
     check_finished(path)
     if data := sorted(filter(_DATA_NAME.fullmatch, names)):
@@ -322,12 +322,13 @@ def in_use(names: Iterable[str]) -> list[str]:
 
 def _unrelated(path: Path) -> list[str]:
     try:
-        return list(json.loads(_read_format(path).get(_UNRELATED, "[]"))) if is_used(path) else []
+        return list(json.loads(read_format(path).get(_UNRELATED, "[]"))) if is_used(path) else []
     except (ValueError, TypeError) as error:
         raise StorageForeignError(f"{path / _FORMAT} has an invalid line {_UNRELATED!r}: {error}") from error
 
 
-def _read_format(path: Path) -> dict[str, str]:
+def read_format(path: Path) -> dict[str, str]:
+    """What `claim` has recorded, by role. Raises OSError or StorageForeignError."""
     lines = (path / _FORMAT).read_text(encoding="utf-8", errors="replace").splitlines()
     magic, _, version = (lines[0] if lines else "").rpartition(" ")
     if magic != _MAGIC or not version.isdigit():

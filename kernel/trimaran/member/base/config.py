@@ -43,6 +43,8 @@ class SharedSettings:
     keeps_history: bool = False
     #: `auto_disarm_nospace` was set to false, so even an embedded store leaves the alarm raised.
     keeps_alarm: bool = False
+    #: It stands in for a program that may run an older release, so it upgrades nothing. No setting changes this.
+    keeps_version: bool = False
     #: A client of the directory's previous host is still running, and may hold a lock. No setting changes this.
     has_earlier_clients: bool = False
     #: When the directory's files were last changed before this run; 0 if that is unknown. No setting changes this.

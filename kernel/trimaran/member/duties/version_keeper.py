@@ -50,7 +50,7 @@ class VersionKeeper:
         if version.target is not None:
             advice = "install the older release, or call maintenance.downgrade_cancel() to stay with this one"
             self._member.host.warn("downgrade_pending", target=str(version.target), next_step=advice)
-        if version.target is None and version.current < version.own:
+        if version.target is None and version.current < version.own and not self._member.config.keeps_version:
             self._member.leader_requests.propose(
                 Kind.CLUSTER_VERSION, Step(version.current, version.own).encode(), done
             )
@@ -109,7 +109,7 @@ class VersionKeeper:
                 self._propose(Kind.CLUSTER_VERSION, Step(version.current, version.target).encode())
             elif highest == version.target:
                 self._propose(Kind.DOWNGRADE, encode_version(None))
-        elif lowest > version.current:
+        elif lowest > version.current and not member.config.keeps_version:
             self._propose(Kind.CLUSTER_VERSION, Step(version.current, lowest).encode())
 
     def _propose(self, kind: Kind, body: bytes) -> None:

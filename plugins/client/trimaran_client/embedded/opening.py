@@ -33,6 +33,7 @@ from trimaran_client.system import SYSTEM
 from trimaran_settings.keywords import Resolved, resolve, unitless_retention
 from trimaran_settings.model import LOG_LEVELS
 from trimaran_settings.model import NodeSettings as NodeSettings
+from trimaran_settings.record import write_record
 from trimaran_settings.selection import check_options
 from trimaran_support.draining import drain_all
 
@@ -126,7 +127,7 @@ async def run_node(
     config = replace(
         config,
         is_embedded=True,
-        has_earlier_clients=has_visitors(config.data_dir),
+        has_earlier_clients=config.has_earlier_clients or has_visitors(config.data_dir),
         closed_second=_closed_second(config.data_dir),
     )
     config = await discovery.settled(config, logger)
@@ -134,6 +135,8 @@ async def run_node(
         # The frontend would import it in the background. A fork at that moment leaves the child with half a module.
         import_module("prometheus_client")
     async with assemble(config, plugins=plugins, log=logger) as node:
+        if not config.keeps_version:
+            _record(config, logger)
         try:
             with client_of(node) as client:
                 try:
@@ -145,6 +148,13 @@ async def run_node(
             if "backup" in config.tasks and _is_running():
                 with trio.CancelScope(shield=True):
                     await drain_all(node.frontends)
+
+
+def _record(config: NodeConfig, logger: Logger) -> None:
+    try:
+        write_record(config)
+    except OSError as error:
+        logger.warning("settings_not_recorded", reason=str(error))
 
 
 def _closed_second(data_dir: Path) -> int:

@@ -1,0 +1,89 @@
+"""The file `trimaran.settings`, from which a command can open a closed store as its program last did.
+
+It has the storage, limits and checks, as JSON. It has no listeners, tasks, Python objects or secrets.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+from trimaran.disk.datadir import is_used
+from trimaran.disk.fsync import replace_file
+from trimaran.node import ConfigError, NodeConfig
+from trimaran_support.secrets import without_secrets
+
+FILE: Final = "trimaran.settings"
+_VALUES: Final = ("name", "quota_backend_bytes", "max_request_bytes", "max_txn_ops", "value_cache_bytes")
+#: The settings that select plugins, and the kinds of those.
+_KINDS: Final = {
+    "storage": "storage",
+    "log_storage": "storage",
+    "wrappers": "wrapper",
+    "authorization": "authorizer",
+    "admission": "admission",
+    "observers": "observer",
+    "services": "services",
+    "auth_passwords": "auth",
+    "auth_callers": "auth",
+}
+
+
+class Record(NamedTuple):
+    """`settings` are keywords of `open_node`. The `incomplete` ones lack a plugin that could not be recorded."""
+
+    settings: dict[str, Any]
+    incomplete: list[str]
+    has_network: bool
+
+
+def make_record(given: Mapping[str, Any], options: Mapping[str, Mapping[str, Any]], *, has_network: bool) -> Record:
+    settings = {name: given[name] for name in _VALUES if given.get(name)}
+    tables, incomplete = {}, []
+    for name, kind in _KINDS.items():
+        if not (value := given.get(name)):
+            continue
+        plugins = value if isinstance(value, list | tuple) else [value]
+        kept = [each for each in plugins if isinstance(each, str) and _is_public(options.get(f"{kind}.{each}", {}))]
+        if kept:
+            settings[name] = ",".join(kept)
+        if len(kept) < len(plugins):
+            incomplete.append(name)
+        tables |= {table: options[table] for each in kept if (table := f"{kind}.{each}") in options}
+    return Record(settings | {"plugin_options": tables}, incomplete, has_network)
+
+
+def _is_public(options: Mapping[str, Any]) -> bool:
+    try:
+        plain = json.loads(_encoded(options))
+    except (TypeError, ValueError):
+        return False
+    return bool(without_secrets("", plain) == plain)
+
+
+def _encoded(value: Any) -> bytes:
+    return json.dumps(value, default=lambda each: str(Path(each).absolute()), indent=2).encode()
+
+
+def write_record(config: NodeConfig) -> None:
+    """For a node that has started. Raises OSError."""
+    given = {name: getattr(config, name) for name in (*_VALUES, *_KINDS)}
+    record = make_record(given, config.plugin_options, has_network=config.has_network)
+    if config.keeps_history or config.auto_compaction_retention:
+        record.settings["auto_compaction_retention"] = "0"  # the program's next run applies its retention
+    path, content = config.data_dir / FILE, _encoded(record._asdict())
+    if is_used(config.data_dir) and not (path.exists() and path.read_bytes() == content):
+        replace_file(path, content)
+
+
+def read_record(data_dir: Path) -> Record | None:
+    """None if there is none. Raises ConfigError."""
+    try:
+        found = json.loads((data_dir / FILE).read_bytes())
+        return Record(dict(found["settings"]), list(found["incomplete"]), bool(found["has_network"]))
+    except FileNotFoundError:
+        return None
+    except (OSError, ValueError, KeyError, TypeError) as error:
+        raise ConfigError(f"{data_dir / FILE} cannot be read ({error}): start the store's program once") from error
