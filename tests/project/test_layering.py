@@ -80,7 +80,7 @@ LIBRARIES = {
         "trimaran_host", "trimaran_policy", "trimaran_testing", "trimaran_tools",
     },
     "trimaran_callers": {"trimaran_client"},
-    "trimaran_client": {"trimaran_h2", "trimaran_settings", "trimaran_tools"},
+    "trimaran_client": {"trimaran_backup", "trimaran_h2", "trimaran_settings", "trimaran_tools"},
     "trimaran_host": {"trimaran_client", "trimaran_etcd", "trimaran_settings"},
     "trimaran_maintenance": {"trimaran_snapshot", "trimaran_upkeep"},
     "trimaran_parts": {part.partition(".")[0] for part in PARTS},

@@ -112,6 +112,10 @@ async def _serve(config: NodeConfig, discovery: Discovery, log: Logger, flags: M
             nursery.start_soon(supervisor.pat)
             with starting:
                 config = await discovery.settled(config, log)
+                if "backup" in config.tasks:
+                    from trimaran_backup.starting import before_start
+
+                    await before_start(config, Plugins(), log)
                 async with open_node(config, log=log) as node, sharing_as_server(node, flags):
                     started = True
                     gc.freeze()  # a million loaded keys are a million objects that no collection needs to scan

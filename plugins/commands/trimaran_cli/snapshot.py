@@ -8,12 +8,13 @@ from typing import Any
 
 import click
 
-from trimaran.hooks.loader import PluginError
+from trimaran.hooks.loader import PluginError, Plugins
 from trimaran.hooks.order import AwayError, SharedLogError
 from trimaran.hooks.storage import StorageError
 from trimaran.node import DEFAULT_NAME, ConfigError, NodeConfig
 from trimaran_backup.catalog import Target
 from trimaran_backup.errors import ArchiveError
+from trimaran_backup.starting import restore_if_needed
 from trimaran_cli.backup import names_archive, restore_point
 from trimaran_cli.ctl import gotext
 from trimaran_cli.ctl.grammar import CtlGroup
@@ -27,6 +28,7 @@ from trimaran_cli.snapshot_source import SnapshotSource, local_file
 from trimaran_cli.values import TimeType, UserPath
 from trimaran_support.s3_url import S3Url
 from trimaran_tools.new_directory import check_target, mark_incomplete
+from trimaran_tools.ownership import keeping_owner
 from trimaran_tools.restore import run_restore
 from trimaran_tools.snapshot_file import RestoreError, keyring_of, snapshot_status, snapshot_version
 
@@ -106,6 +108,11 @@ def status(file: Path | S3Url, write_out: str, encryption_key_file: Path | None)
     is_flag=True,
     help="Mark the history up to the bumped revision as compacted. Required with --bump-revision.",
 )
+@click.option(
+    "--if-needed",
+    is_flag=True,
+    help="Do what `serve --backup-restore` does: nothing if the directory has a store, or the backup does not exist.",
+)
 def restore(
     file: str,
     to: str | None,
@@ -114,6 +121,7 @@ def restore(
     skip_hash_check: bool,
     bump_revision: int,
     mark_compacted: bool,
+    if_needed: bool,
     **flags: Any,
 ) -> None:
     """Create a data directory from FILE, for a member of a new cluster with the same keys.
@@ -131,6 +139,8 @@ def restore(
     point = None
     if sum(each is not None for each in (to, to_rev, to_index)) > 1:
         raise click.UsageError("--to, --to-rev and --to-index cannot be combined")
+    if if_needed and (to or to_rev or to_index or bump_revision or flags["order"] != "raft"):
+        raise click.UsageError("--if-needed cannot be combined with a point to restore, --bump-revision or --order")
     if bump_revision and not mark_compacted:
         raise click.UsageError(f"--bump-revision {bump_revision} requires --mark-compacted")
     if mark_compacted and not bump_revision:
@@ -153,6 +163,9 @@ def restore(
                 initial_cluster=flags["initial_cluster"],
                 initial_cluster_token=flags["initial_cluster_token"],
             )
+            if if_needed:
+                _restore_if_needed(file, config, flags["encryption_key_file"])
+                return
             check_target(config.data_dir)  # before a long download
             mark_incomplete(config.data_dir)  # stays after a failure, which a script may ignore
             source = _converted("file", file, SnapshotSource(dir_okay=True))
@@ -181,6 +194,12 @@ def restore(
     if point is not None:
         flag = f"--to-rev {point.revision}" if point.log_index is None else f"--to-index {point.log_index}"
         click.echo(f"restore the other members with: {flag}")
+
+
+def _restore_if_needed(url: str, config: NodeConfig, key_file: Path | None) -> None:
+    with keeping_owner(config.data_dir, config.wal_dir):
+        found = restore_if_needed(url, config, Plugins(), key_file)
+    click.echo(f"restored {config.data_dir}: revision {found.restored.revision}" if found else "nothing to restore")
 
 
 def _converted(name: str, text: str, kind: SnapshotSource | TimeType) -> Any:

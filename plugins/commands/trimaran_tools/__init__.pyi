@@ -11,4 +11,5 @@ from trimaran_tools.stored_state import Replay as Replay
 from trimaran_tools.stored_state import ReplayError as ReplayError
 from trimaran_tools.stored_state import StoredKeys as StoredKeys
 from trimaran_tools.stored_state import install_snapshot as install_snapshot
+from trimaran_tools.stored_state import member_count as member_count
 from trimaran_tools.stored_state import proposed_second as proposed_second

@@ -15,7 +15,7 @@ from trimaran.hooks.storage import StateStore
 from trimaran.mvcc.batch import WriteBatch
 from trimaran.mvcc.store import SLICE_RECORDS, Store
 from trimaran.order import ConfChange, Entry, EntryKind
-from trimaran.state import leases, times
+from trimaran.state import leases, membership, times
 from trimaran.state.dump import DumpError, read_parts
 from trimaran.state.entry import EntryError, Kind, decode_entry
 from trimaran.state.machine import ApplyResult, Machine
@@ -38,6 +38,11 @@ def install_snapshot(snapshot: BinaryIO, state: StateStore) -> None:
         state.install(*read_parts(snapshot))
     except DumpError as error:
         raise ReplayError(str(error)) from error
+
+
+def member_count(state: StateStore) -> int:
+    """The number of members in the cluster that had this state, including learners."""
+    return len(list(state.scan(membership.MEMBERS_BUCKET)))
 
 
 def proposed_second(entry: Entry) -> int:

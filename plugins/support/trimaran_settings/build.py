@@ -114,7 +114,7 @@ def _check_backup(values: Mapping[str, Any], config: NodeConfig) -> None:
     if url or ("backup" in values["tasks"] and config.plugin_options.get(BACKUP, {}).get("url")):
         return
     for setting in SETTINGS.values():
-        if setting.name.startswith("backup_") and values[setting.name] not in (None, ""):
+        if setting.name.startswith("backup_") and values[setting.name] not in (None, "", setting.help.default):
             raise ConfigError(f"--{setting.key} needs --backup-url: the directory or s3:// prefix to back up to")
 
 

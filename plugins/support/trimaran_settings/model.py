@@ -444,6 +444,11 @@ class NodeSettings(_PythonOnly, total=False):
         Help("File with the keys that encrypt the backup.", "", shown="the store's key file, if it is encrypted"),
         Option(BACKUP, "key_file"),
     ]
+    backup_restore: Annotated[
+        Boolean,
+        Help("If the data directory is empty, restore the backup first. Only for a single member.", False),
+        Option(BACKUP, "restore"),
+    ]
     warning_apply_duration: Annotated[
         Duration,
         Help("Log requests that keep the member busy for longer than this.", shown="100ms"),

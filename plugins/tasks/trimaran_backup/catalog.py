@@ -216,3 +216,26 @@ def only_catalog(destination: Destination, clock: Clock | None = None) -> Catalo
             f"Pass one of them:{listed}"
         )
     return found[0]
+
+
+def latest_catalog(destination: Destination) -> Catalog | None:
+    """The newest timeline with data; None if nothing was archived. Blocks. Raises ArchiveError.
+
+    A member that is killed just after its start leaves a timeline without a snapshot. That is skipped, unless it has
+    reached another revision than it began with.
+    """
+    names = listing(destination)
+    folders = [destination] * bool(_parsed(names)) + [destination.folder(str(each)) for each in timelines(names)]
+    found, skipped = None, []
+    for catalog in map(Catalog.read, reversed(folders)):
+        if any(file.kind is FileKind.SNAPSHOT for file in catalog.files):
+            found = catalog
+            break
+        skipped.append(catalog)
+    revision = found.tip.revision if found and found.tip else 1
+    for each in skipped:
+        if each.tip.revision != revision if each.tip else HEAD in listing(each.folder):
+            raise ArchiveError(
+                f"{each.folder} has the newest writes, but no full snapshot: to continue without them, move it away"
+            )
+    return found

@@ -12,6 +12,7 @@ _INTERVAL_MIN_S: Final = 0.1
 class BackupOptions:
     """`url` is a directory or an s3:// prefix. The archive is at most `interval_s` behind, can restore the last
     `retention_s`, and gets a full snapshot every `snapshot_interval_s`. `key_file` defaults to that of an encrypted store.
+    With `restore`, a lone member whose directory is empty first restores the archive.
     """
 
     url: str
@@ -19,6 +20,7 @@ class BackupOptions:
     retention_s: float = 7 * 86400.0
     snapshot_interval_s: float = 86400.0
     key_file: str = ""
+    restore: bool = False
 
     def __post_init__(self) -> None:
         for name in ("interval_s", "retention_s", "snapshot_interval_s"):

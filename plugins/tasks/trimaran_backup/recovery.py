@@ -20,13 +20,14 @@ from trimaran.hooks.storage import StateSnapshot, StateStore, StorageOptions
 from trimaran.mvcc.revision import Revision
 from trimaran.node import NodeConfig
 from trimaran_backup.catalog import only_catalog
+from trimaran_backup.errors import ArchiveError
 from trimaran_backup.inspection import Inspector, Progress, no_progress
 from trimaran_backup.ranges import Target as Target
 from trimaran_backup.replay import Rebuilt, rebuilt
 from trimaran_backup.urls import open_destination
 from trimaran_encrypted import Encryption, Keyring
 from trimaran_support.temporary import temporary_folder
-from trimaran_tools import Pairs, ReadState, Restored, StateSource, StoredKeys, restore_state
+from trimaran_tools import Pairs, ReadState, Restored, StateSource, StoredKeys, member_count, restore_state
 
 
 class RestoredPoint(NamedTuple):
@@ -55,6 +56,9 @@ def restore_archive(
     keys: Keyring | None = None,
     bump_revision: int = 0,
     progress: Progress = no_progress,
+    *,
+    plugins: Plugins | None = None,
+    refuses_cluster: bool = False,
 ) -> RestoredPoint:
     """Like trimaran_tools.restore_snapshot, and also raises ArchiveError."""
     results: list[Rebuilt] = []
@@ -63,10 +67,15 @@ def restore_archive(
     def opened(scratch: Path) -> Iterator[ReadState]:
         empty_state = partial(_scratch_state, keys, scratch)
         with rebuilt(_inspector(url, keys), target, empty_state, progress) as found, ExitStack() as snapshots:
+            if refuses_cluster and (count := member_count(found.state)) > 1:
+                raise ArchiveError(
+                    f"{url} is the backup of a cluster of {count} members, which may still be running: replace this "
+                    "member, or use `trimaran snapshot restore`"
+                )
             results.append(found)
             yield lambda: _parts(snapshots.enter_context(closing(found.state.snapshot())))
 
-    restored = trio.run(restore_state, StateSource(url, opened), config, bump_revision)
+    restored = trio.run(restore_state, StateSource(url, opened), config, bump_revision, plugins)
     return RestoredPoint(restored, results[0].point, results[0].problems)
 
 

@@ -131,6 +131,10 @@ async def run_node(
         closed_second=_closed_second(config.data_dir),
     )
     config = await discovery.settled(config, logger)
+    if "backup" in config.tasks:
+        from trimaran_backup.starting import before_start
+
+        await before_start(config, plugins, logger)
     if config.listen_client_urls:
         # The frontend would import it in the background. A fork at that moment leaves the child with half a module.
         import_module("prometheus_client")

@@ -18,6 +18,7 @@ from tests.plugins.tasks.backup.live import (
     restored,
 )
 from tests.system.cluster.harness import wait_for
+from trimaran import StorageError
 from trimaran_backup import s3 as s3_destination
 from trimaran_backup.destination import listing
 from trimaran_backup.errors import ArchiveError
@@ -133,3 +134,11 @@ def test_snapshot_in_cold_storage_fails_the_status_but_is_restored_once_it_can_b
     assert "storage class GLACIER" in cli("backup", "status", url, exit_code=1).stderr
     cli("backup", "status", url, "--verify")
     assert restored(url, tmp_path / "restored") == state
+
+
+def test_empty_store_restores_itself_but_not_from_a_missing_bucket(tmp_path, url):
+    for runs in (1, 2, 3):
+        with open_node_blocking(data_dir=tmp_path / str(runs), backup_url=url, backup_restore=True) as node:
+            assert node.increment("runs") == runs
+    with pytest.raises(StorageError, match="cannot restore the backup"):
+        open_node_blocking(data_dir=tmp_path / "new", backup_url="s3://missing/app/", backup_restore=True)

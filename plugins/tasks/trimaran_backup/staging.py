@@ -1,0 +1,86 @@
+"""Fills an empty data directory so that the next attempt can undo an interrupted one. Everything here blocks.
+
+Invariants: until the directory is complete, it has a folder that keeps members from starting in it. A file outside that
+folder is deleted only if a note in the folder, written before the file, claims it.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import shutil
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Final
+
+from trimaran.disk.datadir import LOCK, UNFINISHED_PREFIX, hold_unused, in_use, is_used, make_dirs
+from trimaran.disk.fsync import fsync_dir, replace_file
+from trimaran.hooks.storage import StorageForeignError, StorageLockedError
+
+_FOLDER: Final = f"{UNFINISHED_PREFIX}backup-restore"
+#: The notes: the log's directory, which was empty, and the names that are being moved into the target.
+_WAL_DIR: Final = "wal-dir"
+_MOVED: Final = "moved"
+
+
+@contextmanager
+def staged(target: Path, wal_dir: Path | None) -> Iterator[Path]:
+    """If the block creates a data directory at this path, it is moved into `target`. Raises StorageError, OSError."""
+    make_dirs(target)
+    folder, made = target / _FOLDER, target / _FOLDER / "data"
+    if folder.exists():
+        _undo_interrupted(target, wal_dir)
+    with hold_unused(target) as held:
+        for each in filter(None, (target, wal_dir)):
+            if names := [name for name in _contents(each) if not (wal_dir and _is_same(each / name, wal_dir))]:
+                raise StorageForeignError(f"{each} is not empty (it contains {names[0]!r}): choose another directory")
+        make_dirs(folder)
+        try:
+            if wal_dir is not None:
+                replace_file(folder / _WAL_DIR, bytes(wal_dir.resolve()))
+            yield made
+            if made.exists():
+                replace_file(folder / _MOVED, "\n".join(_contents(made)).encode())
+                held.adopt(made)
+        finally:
+            _clean_up(target, wal_dir)
+
+
+def _undo_interrupted(target: Path, wal_dir: Path | None) -> None:
+    with (target / LOCK).open("ab") as lock:
+        try:
+            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            raise StorageLockedError(f"another restore into {target} is running: wait for it") from None
+        _clean_up(target, wal_dir)
+
+
+def _clean_up(target: Path, wal_dir: Path | None) -> None:
+    if not is_used(target):
+        _remove(target, set(_contents(target)) & set(_note(target, _MOVED).splitlines()))
+        if wal_dir is not None and _note(target, _WAL_DIR) == str(wal_dir.resolve()):
+            _remove(wal_dir, _contents(wal_dir))
+    _remove(target, [_FOLDER])
+
+
+def _is_same(one: Path, other: Path) -> bool:
+    return one.resolve() == other.resolve()
+
+
+def _note(target: Path, name: str) -> str:
+    file = target / _FOLDER / name
+    return os.fsdecode(file.read_bytes()) if file.exists() else ""
+
+
+def _contents(folder: Path) -> list[str]:
+    return in_use(os.listdir(folder)) if folder.exists() else []
+
+
+def _remove(folder: Path, names: Iterable[str]) -> None:
+    for path in map(folder.joinpath, names):
+        if path.is_dir() and not path.is_symlink():
+            shutil.rmtree(path)
+        else:
+            path.unlink(missing_ok=True)
+        fsync_dir(folder)

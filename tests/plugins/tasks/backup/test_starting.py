@@ -1,0 +1,137 @@
+"""A store that starts in an empty directory beside its backup."""
+
+import shutil
+import signal
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from tests.plugins.tasks.backup.live import cli
+from trimaran import ConfigError, StorageError, open_node_blocking, open_store_blocking
+from trimaran_backup import archiver, starting
+
+
+@pytest.fixture
+def settings(tmp_path, monkeypatch):
+    monkeypatch.setattr(archiver, "STOP_S", 200.0)
+    monkeypatch.setattr(starting, "_LISTING_S", 200.0)
+    monkeypatch.chdir(tmp_path)
+    return {"data_dir": "box/data", "backup_url": "backup", "backup_restore": True}
+
+
+def container(settings, **changed):
+    with open_node_blocking(**settings | changed) as node:
+        runs = node.increment("runs")
+    shutil.rmtree("box")
+    return runs
+
+
+ENCRYPTED = {"wrappers": "encrypted", "plugin_options": {"wrapper.encrypted": {"key_file": "data.key"}}}
+
+
+@pytest.mark.parametrize("more", [{}, {"storage": "lmdb"}, {"wal_dir": "box/wal"}, ENCRYPTED])
+def test_each_replacement_gets_the_newest_data(settings, more):
+    cli("encryption", "add-key", "data.key")
+    assert [container(settings | more) for _ in range(4)] == [1, 2, 3, 4]
+
+
+def test_existing_store_does_not_need_its_backup(settings, tmp_path):
+    with open_node_blocking(data_dir="box/data") as node:
+        node.increment("runs")
+    (tmp_path / "backup").touch()
+    assert container(settings) == 2
+
+
+def test_only_an_empty_start_beside_an_archive_warns(settings, caplog):
+    container(settings, backup_restore=False)
+    assert "backup_not_restored" not in caplog.text
+    assert container(settings, backup_restore=False) == 1
+    assert "backup_not_restored" in caplog.text
+
+
+@pytest.mark.parametrize("pattern", ["*-snapshot-*", "head"])
+@pytest.mark.parametrize("is_missing", [False, True])
+def test_damaged_history_is_an_error_until_it_is_repaired(settings, tmp_path, pattern, is_missing):
+    container(settings), container(settings)
+    files = {file: file.read_bytes() for file in tmp_path.glob(f"backup/002-*/{pattern}")}
+    for file, data in files.items():
+        file.unlink() if is_missing else file.write_bytes(data[:-1])
+    for _ in range(2):
+        with pytest.raises(StorageError, match="cannot restore the backup"):
+            container(settings)
+    for file, data in files.items():
+        file.write_bytes(data)
+    assert container(settings) == 3
+
+
+def test_destination_that_cannot_be_listed_is_an_error(settings, tmp_path):
+    (tmp_path / "backup").touch()
+    with pytest.raises(StorageError, match="cannot restore the backup"):
+        container(settings)
+
+
+def test_history_without_a_write_or_a_snapshot_is_skipped(settings, tmp_path):
+    container(settings)
+    open_node_blocking(**settings).close()
+    shutil.rmtree("box")
+    for file in tmp_path.glob("backup/002-*/*-snapshot-*"):
+        file.unlink()
+    assert [container(settings), container(settings)] == [2, 3]
+
+
+def test_log_directory_with_files_is_refused_and_kept(settings, tmp_path):
+    container(settings, wal_dir="wal")
+    before = sorted(tmp_path.glob("wal/**/*"))
+    with pytest.raises(StorageError, match="not empty"):
+        container(settings, wal_dir="wal")
+    assert sorted(tmp_path.glob("wal/**/*")) == before
+
+
+@pytest.mark.parametrize(
+    "more",
+    [{"name": "a", "initial_cluster": "a=unix://a:1,b=unix://b:1"}, {"order": "postgresql"}, {"storage": "memory"}],
+)
+def test_only_a_single_member_on_disk_restores_itself(settings, more):
+    with pytest.raises(ConfigError, match="only for a single member"):
+        container(settings | more)
+
+
+def test_backup_of_a_cluster_is_refused(settings):
+    peers = {"listen_peer_urls": "unix://a:1", "initial_advertise_peer_urls": "unix://a:1"}
+    with open_node_blocking(**settings | peers) as node:
+        node.cluster.add(["unix://b:1"], learner=True)
+    shutil.rmtree("box")
+    with pytest.raises(StorageError, match="cluster of 2 members"):
+        container(settings)
+
+
+def test_one_command_serves_every_start(settings):
+    for runs in (1, 2, 3):
+        cli("snapshot", "restore", "backup", "--data-dir", "box/data", "--if-needed")
+        assert container(settings, backup_restore=False) == runs
+
+
+KILLED = """
+import os, sys, trimaran
+sys.addaudithook(lambda name, args: name == "os.rename" and str(args[1]).endswith({!r}) and os.kill(os.getpid(), 9))
+trimaran.open_node_blocking(**{!r})
+"""
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("renamed", ["backup-restore/data", "box/data/format"])
+def test_workers_repeat_a_killed_restore(settings, renamed):
+    settings["wal_dir"] = "box/wal"
+    container(settings)
+    assert subprocess.call([sys.executable, "-c", KILLED.format(renamed, settings)]) == -signal.SIGKILL
+    with pytest.raises(StorageError, match="interrupted restore"):
+        container(settings, backup_restore=False)
+
+    def worker(_):
+        with open_store_blocking(**settings, open_timeout_s=200) as store:
+            return store.increment("runs")
+
+    with ThreadPoolExecutor(3) as pool:
+        assert sorted(pool.map(worker, range(3))) == [2, 3, 4]
