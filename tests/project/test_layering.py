@@ -53,6 +53,8 @@ INSIDERS = {
     "trimaran_users": _PART,
     "trimaran_settings.preflight": "opens the plugins as a starting node does",
     "trimaran_testing.sim": "the simulator replaces the node's clock, threads and disk, and checks its internal state",
+    "trimaran_host.closed_store": _FORMATS,
+    "trimaran_host.rollback": "reads the member's versions, which a policy may hide from the program",
     "trimaran_snapshot.etcd_database": _FORMATS,
     "trimaran_snapshot.etcd_deadlines": _FORMATS,
     "trimaran_snapshot.etcd_dump": _FORMATS,

@@ -1,6 +1,7 @@
 """The background process that hosts a shared store, from its launch (trimaran_client/shared/launch.py) to its exit.
 
-It stops in order when its last client has gone, or on SIGTERM; any remaining clients then start another.
+It stops in order when its last client has gone, when its lock is replaced or removed, or on SIGTERM. Any remaining
+clients then start another, unless there is a successor (succession.py).
 """
 
 from __future__ import annotations
@@ -14,8 +15,9 @@ import signal
 import threading
 import time
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
-from typing import Final, NoReturn
+from typing import Any, Final, NoReturn
 
 import trio
 
@@ -24,13 +26,16 @@ from trimaran.failures import StartupError, failures_of
 from trimaran.hooks.loader import Plugins
 from trimaran.node import ConfigError, NodeConfig
 from trimaran_client.embedded.opening import run_node
-from trimaran_client.file_locks import LockFile
+from trimaran_client.file_locks import LockFile, is_locked
 from trimaran_client.shared.launch import HOSTED
 from trimaran_client.shared.notices import NoticeWriter
-from trimaran_client.shared.run_directory import RunDirectory
-from trimaran_client.shared.terms import StoreConflictError, series
+from trimaran_client.shared.run_directory import RunDirectory, write_failure
+from trimaran_client.shared.terms import FIRST_RELEASE, NO_DIGEST, StoreConflictError, Terms, read_terms, series
+from trimaran_host.closed_store import guest_settings
 from trimaran_host.process import tune_process
-from trimaran_host.sharing import POLL_S, RETRY_S, sharing
+from trimaran_host.rollback import finish_downgrade, wait_for_rollback
+from trimaran_host.sharing import POLL_S, RETRY_S, sharing, wait_for_lock
+from trimaran_host.succession import succeed
 from trimaran_settings.keywords import Resolved, resolve
 from trimaran_support.draining import drain_all
 from trimaran_support.log_output import drain_outputs
@@ -42,7 +47,16 @@ _STOP_S: Final = 30.0
 _LOG: Final = logging.getLogger("trimaran")
 
 
-def main(directory: str, *, version: str, lock: int, settings: bytes) -> NoReturn:
+def main(
+    directory: str,
+    *,
+    version: str,
+    lock: int,
+    settings: bytes,
+    pending: dict[str, Any] | None = None,
+    is_for_guests: bool = False,
+) -> NoReturn:
+    """`pending` has the terms of a successor."""
     run = RunDirectory(Path(directory))
     HOSTED.add(run.data_dir)
     os.set_inheritable(lock, False)
@@ -50,21 +64,24 @@ def main(directory: str, *, version: str, lock: int, settings: bytes) -> NoRetur
     signal.signal(signal.SIGTERM, signal.SIG_DFL)
     logging.basicConfig(format="%(asctime)s [%(process)d] %(levelname)s %(message)s")
     _LOG.setLevel(logging.DEBUG)  # `log_level` filters
-    host, code = _Host(run, LockFile(run.host_lock, lock)), 0
+    host, code = _Host(run, lock, is_for_guests=is_for_guests), 0
     try:
         threading.Thread(target=host.watch, name="trimaran-clients", daemon=True).start()
-        _LOG.addHandler(NoticeWriter(run))
-        trio.run(host.run, _resolved(run.data_dir, version, settings))
+        resolved = guest_settings(run) if is_for_guests else _resolved(run.data_dir, version, settings)
+        trio.run(host.run, resolved, Terms(**pending) if pending else None)
+        _report(None)  # in case it was stopped before it was ready
     except BaseException as group:
         error, code = failures_of(group)[0], 1
         _LOG.error("host_failed %s", error, exc_info=not isinstance(error, StartupError))
-        _report(_described(error, run))
+        failure = _described(error, run)
+        write_failure(host.lock, failure["text"])
+        _report(failure)
     drain_outputs()
     os._exit(code)  # a plugin's thread must not keep it running
 
 
 def _resolved(data_dir: Path, version: str, settings: bytes) -> Resolved:
-    if series(version) != series(trimaran.__version__):
+    if series(version) != series(FIRST_RELEASE):
         raise StoreConflictError(
             f"the program runs trimaran {version}, but {trimaran.__version__} is installed now: restart all processes "
             "that have the store open"
@@ -104,32 +121,44 @@ def _report(failure: dict[str, str] | None) -> None:
 
 
 class _Host:
-    def __init__(self, run: RunDirectory, lock: LockFile) -> None:
+    def __init__(self, run: RunDirectory, lock: int, *, is_for_guests: bool) -> None:
         self._run = run
-        self._lock = lock
+        self._is_for_guests = is_for_guests
+        self.lock = LockFile(run.host_lock, lock)
+        #: The same file, under the name that it has until a successor takes over.
+        self._early_lock = LockFile(run.next_lock, lock)
         #: What a stop cancels: the whole start, which may wait for other members; later only the wait for the stop.
         self._until_stop = trio.CancelScope()
 
-    async def run(self, resolved: Resolved) -> None:
+    async def run(self, resolved: Resolved, pending: Terms | None) -> None:
         gc.freeze()
         tune_process()
         gc.enable()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._stop_on_signal)
             with self._until_stop:
-                await self._serve(resolved)
+                if pending is None or await succeed(self._run, pending, resolved.config):
+                    await self._serve(resolved)
             nursery.cancel_scope.cancel()
         _LOG.info("stopped")
 
     async def _serve(self, resolved: Resolved) -> None:
+        run = self._run
+        _LOG.addHandler(NoticeWriter(run))
+        if self._is_for_guests:
+            self._guest_lock = await wait_for_lock(run, run.guest_lock)  # until the process exits
+        elif read_terms(run).digest == NO_DIGEST:  # this release was installed under a running program
+            resolved = resolved._replace(config=replace(resolved.config, keeps_version=True))
         async with run_node(None, None, lambda: resolved) as client:
             self._until_stop = trio.CancelScope()
             gc.freeze()
-            async with sharing(client.node, self._run, self._lock, is_programs_own=True):
+            write_failure(self.lock, "")
+            async with sharing(client.node, run, self.lock, is_programs_own=True):
                 _LOG.info("ready version=%s", trimaran.__version__)
                 _report(None)
                 with self._until_stop:
-                    await trio.sleep_forever()
+                    await wait_for_rollback(run, client)
+                await finish_downgrade(client)
                 await drain_all(client.node.frontends)
 
     async def _stop_on_signal(self) -> None:
@@ -143,25 +172,29 @@ class _Host:
         while True:
             self._rotate_log()
             try:
-                if self._is_unused():
+                if reason := self._reason_to_stop():
                     break
             except (OSError, StartupError) as error:
                 _LOG.warning("clients_unknown reason=%s", error)
                 time.sleep(RETRY_S)
             time.sleep(POLL_S)
-        _LOG.info("stopping: there is no client")
+        _LOG.info("stopping: %s", reason)
         os.kill(os.getpid(), signal.SIGTERM)
         time.sleep(_STOP_S)
         _LOG.error("the node has not stopped within %g s", _STOP_S)
         os._exit(1)
 
-    def _is_unused(self) -> bool:
-        if not self._lock.is_in_place():
-            return True
-        if self._run.has_clients() or (lock := self._run.try_lock(self._run.join_lock)) is None:
-            return False
+    def _reason_to_stop(self) -> str:
+        run = self._run
+        if not (self._early_lock.is_in_place() or self.lock.is_in_place()):
+            return "its lock was replaced or removed"
+        if self._is_for_guests and is_locked(run.next_lock):
+            return "a program is opening the store"
+        is_used = run.has_guests if self._is_for_guests else run.has_clients
+        if is_used() or (lock := run.try_lock(run.join_lock)) is None:
+            return ""
         with lock:
-            return not self._run.has_clients()
+            return "" if is_used() else "there is no client"
 
     def _rotate_log(self) -> None:
         with suppress(OSError):  # the log continues in the same file

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from functools import partial
@@ -15,7 +16,7 @@ from trimaran.api import messages as pb
 from trimaran.api.call import Internal
 from trimaran.api.errors import ApiError, LeaseNotFound, NotSupportedForLearner, PermissionDenied
 from trimaran.disk.datadir import is_open_here
-from trimaran.failures import StartupError
+from trimaran.failures import StartupError, failures_of
 from trimaran.hooks.frontend import FrontendOptions
 from trimaran.hooks.loader import Plugins, make_options
 from trimaran.node import Node
@@ -33,6 +34,8 @@ POLL_S: Final = 0.05
 #: The pause after a failure, which is logged each time.
 RETRY_S: Final = 5.0
 _SWEEP_S: Final = 0.25
+#: The interval at which a server looks for its run directory, and the time that it leaves for a removal to end.
+_REMOVAL_S: Final = 1.0
 #: The time limit for the last sweep, and for a server's locks, which clients hold only for a moment.
 _PATIENCE_S: Final = 2.0
 
@@ -44,6 +47,7 @@ async def sharing(node: Node, run: RunDirectory, lock: LockFile, *, is_programs_
     If the node `is_programs_own`, it listens at once, and callers without credentials count as its embedding program.
     """
     frontend = next((each for each in node.frontends if isinstance(each, EtcdFrontend)), None) or _new_frontend(node)
+    is_own_frontend = frontend not in node.frontends
 
     def listen() -> None:
         bound = bind_file(str(run.socket), BACKLOG)
@@ -55,7 +59,7 @@ async def sharing(node: Node, run: RunDirectory, lock: LockFile, *, is_programs_
         if is_programs_own:
             listen()
         async with trio.open_nursery() as nursery:
-            if frontend not in node.frontends:
+            if is_own_frontend:
                 node.frontends.append(frontend)
                 nursery.start_soon(frontend.serve)
             nursery.start_soon(_repeat, node, partial(_listen_on_request, run, lock, listen))
@@ -65,6 +69,8 @@ async def sharing(node: Node, run: RunDirectory, lock: LockFile, *, is_programs_
         with trio.move_on_after(_PATIENCE_S):
             await _attempt(node, partial(_sweep, node, run, lock))
     finally:
+        if is_own_frontend and frontend in node.frontends:
+            node.frontends.remove(frontend)
         with suppress(OSError):  # the next host removes it
             if lock.is_in_place():
                 run.socket.unlink()
@@ -141,21 +147,52 @@ async def _revoke(node: Node, lease_id: int) -> None:
 async def sharing_as_server(node: Node, settings: Mapping[str, Any]) -> AsyncIterator[None]:
     """For `trimaran serve`, which also runs if this fails. It creates no directory that it does not otherwise need."""
     run = RunDirectory(node.config.data_dir.absolute())
-    async with AsyncExitStack() as stack:
-        try:
-            if is_open_here(run.data_dir) or (node.status().storage is None and run.data_dir.is_dir()):
-                run.create()
-                with await _lock(run, run.join_lock):
-                    lock = stack.enter_context(await _lock(run, run.host_lock))
-                    described = comparable(settings, node.config.plugin_options)
-                    write_terms(run, Terms(trimaran.__version__, described, is_server=True))
-                await stack.enter_async_context(sharing(node, run, lock, is_programs_own=False))
-        except (OSError, StartupError) as error:
-            node.log.warning("directory_not_shared", reason=str(error), next_step="connect to a client URL instead")
+    if not (is_open_here(run.data_dir) or (node.status().storage is None and run.data_dir.is_dir())):
         yield
+        return
+    terms = Terms(trimaran.__version__, comparable(settings, node.config.plugin_options), is_server=True)
+    started, stopping = trio.Event(), trio.Event()
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(_share_until, node, run, terms, started, stopping)
+        await started.wait()
+        yield
+        stopping.set()
 
 
-async def _lock(run: RunDirectory, path: Path) -> LockFile:
+async def _share_until(node: Node, run: RunDirectory, terms: Terms, started: trio.Event, stopping: trio.Event) -> None:
+    """Begins again if the run directory is removed, unless the data directory has gone with it."""
+    try:
+        directory = run.data_dir.stat()
+        while not stopping.is_set() and os.path.samestat(run.data_dir.stat(), directory):
+            async with AsyncExitStack() as stack:
+                run.create()
+                with await wait_for_lock(run, run.join_lock):
+                    lock = stack.enter_context(await wait_for_lock(run, run.host_lock))
+                    write_terms(run, terms)
+                await stack.enter_async_context(sharing(node, run, lock, is_programs_own=False))
+                started.set()
+                await _until_removed(lock, stopping)
+    except* (OSError, StartupError) as group:
+        reason = str(failures_of(group)[0])
+        node.log.warning("directory_not_shared", reason=reason, next_step="connect to a client URL instead")
+    started.set()
+
+
+async def _until_removed(lock: LockFile, stopping: trio.Event) -> None:
+    async def watch() -> None:
+        is_in_place = True
+        while is_in_place:
+            is_in_place = await trio.to_thread.run_sync(lock.is_in_place, abandon_on_cancel=True)
+            await trio.sleep(_REMOVAL_S)
+        nursery.cancel_scope.cancel()
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(watch)
+        await stopping.wait()
+        nursery.cancel_scope.cancel()
+
+
+async def wait_for_lock(run: RunDirectory, path: Path) -> LockFile:
     with trio.move_on_after(_PATIENCE_S):
         while (lock := run.try_lock(path)) is None:  # noqa: ASYNC110  # a wait for flock cannot be cancelled
             await trio.sleep(POLL_S)

@@ -16,8 +16,8 @@ from trimaran.failures import failures_of
 from trimaran_cli.ctl.exits import EXIT_BAD_ARGS, Failed
 from trimaran_cli.ctl.flags import BOOLEANS, VALUED, Settings, with_settings
 from trimaran_cli.ctl.grammar import CtlGroup
-from trimaran_cli.ctl.session import failed, run
-from trimaran_client import connect_blocking
+from trimaran_cli.ctl.session import connected, failed, run
+from trimaran_client import open_in_thread
 from trimaran_client.blocking import BlockingRemoteClient
 
 __all__ = ["Failed", "Settings", "client_command", "client_group", "open_client", "run"]
@@ -58,6 +58,6 @@ def client_group(name: str | None = None, **attributes: Any) -> Callable[[Callab
 def open_client(settings: Settings) -> BlockingRemoteClient:
     """A blocking client for a `with` block; `run` is the async form. Raises Failed for invalid endpoints or TLS files."""
     try:
-        return connect_blocking([settings.url(each) for each in settings.endpoints], **settings.options())
+        return open_in_thread(connected(settings))
     except (ValueError, OSError) as error:
         raise Failed(str(error), EXIT_BAD_ARGS) from error

@@ -41,7 +41,8 @@ class Record(NamedTuple):
 
 def make_record(given: Mapping[str, Any], options: Mapping[str, Mapping[str, Any]], *, has_network: bool) -> Record:
     settings = {name: given[name] for name in _VALUES if given.get(name)}
-    tables, incomplete = {}, []
+    tables: dict[str, Mapping[str, Any]] = {}
+    incomplete = []
     for name, kind in _KINDS.items():
         if not (value := given.get(name)):
             continue

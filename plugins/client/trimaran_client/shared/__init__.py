@@ -4,12 +4,15 @@ One process, the *host*, runs the node: a background process (trimaran_host), or
 clients on a Unix socket. Each module imports only those above it:
 
 run_directory.py  the files through which the host and its clients find each other
-terms.py          the version and settings on which they agree
+terms.py          the release and settings that are in force, or pending
 notices.py        passes a host's warnings to its clients' logs
 settings.py       the settings, in a form that can be compared and sent
 plan.py           from the arguments of `open_store` to what a host needs
 launch.py         starts a host
-attachment.py     the states of one client: joining, waiting for a host, leaving
+restarts.py       the pauses between hosts that keep dying
+joining.py        a client's entry in the run directory
+attachment.py     the states of one client: waiting for a host, replacing it, leaving
+guest.py          a command's connection, which also works if the store is closed
 opening.py        `open_store`
 blocking.py       `open_store_blocking`
 """

@@ -13,6 +13,7 @@ import pickle
 import socket
 import subprocess
 import sys
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
@@ -23,30 +24,36 @@ import trimaran
 from trimaran.disk.forks import release_in_children
 from trimaran.failures import StartupError
 from trimaran_client.file_locks import NO_FORK, LockFile
+from trimaran_client.log_relay import LOG
 from trimaran_client.shared.plan import Plan
-from trimaran_client.shared.run_directory import RunDirectory
-from trimaran_client.system import NO_SIGNAL
+from trimaran_client.shared.run_directory import POLL_S, RunDirectory
+from trimaran_client.shared.terms import FIRST_RELEASE
+from trimaran_client.system import NO_SIGNAL, SYSTEM
 
 _BOOTSTRAP: Final = (
     "import os; os.fork() and os._exit(0); import gc, pickle, sys; gc.disable(); "
     "sys.path[:], request = pickle.load(sys.stdin.buffer); "
     "from trimaran_host.background import main; main(sys.argv[1], **request)"
 )
+#: How long the last client waits for the host to exit, which may take 10 s to complete a backup.
+EXIT_S: Final = 20.0
+_SEND_S: Final = 30.0
 #: In a host: its own directory.
 HOSTED: Final[set[Path]] = set()
 
 
-async def launch(plan: Plan, run: RunDirectory, lock: LockFile) -> None:
-    """Wait until a new host is ready, or has died. Raises its StartupError, or OSError.
+async def launch(plan: Plan, run: RunDirectory, lock: LockFile, **role: Any) -> bool:
+    """Wait until a new host is ready or has exited. False if it has died. Raises its StartupError, or OSError.
 
-    Closes `lock`. If this is cancelled, the host continues for the other clients.
+    `role` has further arguments of its `main`. Closes `lock`. If this is cancelled, the host continues for the other clients.
     """
-    request = {"version": plan.terms.version, "lock": lock.fileno(), "settings": plan.pickled_settings}
+    request = {"version": FIRST_RELEASE, "lock": lock.fileno(), "settings": plan.pickled_settings, **role}
     with lock, NO_FORK:
         own, other = socket.socketpair()
         release_in_children(own)
         try:
             with other:
+                os.set_blocking(other.fileno(), True)  # even after socket.setdefaulttimeout, or under gevent
                 starter = _spawn(plan, run, lock, other)
         except BaseException as error:
             own.close()
@@ -65,6 +72,20 @@ async def launch(plan: Plan, run: RunDirectory, lock: LockFile) -> None:
     if report.endswith(b"\n") and (failure := json.loads(report)):
         kind = getattr(trimaran, failure["kind"], None)
         raise (kind if isinstance(kind, type) and issubclass(kind, StartupError) else StartupError)(failure["text"])
+    return report.endswith(b"\n")
+
+
+async def wait_for_exit(run: RunDirectory, is_exiting: Callable[[], bool], timeout_s: float = EXIT_S) -> None:
+    """Even if cancelled."""
+    ends_at = SYSTEM.monotonic() + timeout_s
+    try:
+        while is_exiting():
+            if SYSTEM.monotonic() > ends_at:
+                raise TimeoutError(f"it has not exited within {timeout_s:g} s")
+            with anyio.CancelScope(shield=True):
+                await anyio.sleep(POLL_S)
+    except (OSError, StartupError) as error:
+        LOG.warning("the host of %s may still be running: %s", run.data_dir, error)
 
 
 def _spawn(plan: Plan, run: RunDirectory, lock: LockFile, stdin: socket.socket) -> subprocess.Popen[bytes]:
@@ -86,6 +107,11 @@ def _spawn(plan: Plan, run: RunDirectory, lock: LockFile, stdin: socket.socket) 
 
 def _interpreter() -> str:
     """In a server that embeds Python, such as uWSGI, `sys.executable` is the server."""
+    if getattr(sys, "frozen", False):
+        raise StartupError(
+            "a frozen program, such as PyInstaller's, cannot start a shared store's host process: use open_node_blocking, "
+            "or run `trimaran serve` on the directory"
+        )
     installed = Path(sys.exec_prefix, "bin", f"python{sys.version_info.major}.{sys.version_info.minor}")
     for path in (Path(sys.executable or ""), installed):
         if path.name.lower().startswith("python") and path.exists():
@@ -97,12 +123,11 @@ def _interpreter() -> str:
 
 
 async def _exchange(channel: socket.socket, request: bytes) -> bytes:
-    channel.setblocking(False)
+    """Sends without awaiting, so that a blocked event loop does not hold up the other clients' host."""
+    channel.settimeout(_SEND_S)  # it only waits if the request exceeds the socket's buffer
     report = b""
     with suppress(ConnectionError):  # the host has died
-        while request:
-            await anyio.wait_writable(channel)
-            request = request[channel.send(request, NO_SIGNAL) :]
+        channel.sendall(request, NO_SIGNAL)
         while not report.endswith(b"\n"):
             await anyio.wait_readable(channel)
             if not (data := channel.recv(65536)):

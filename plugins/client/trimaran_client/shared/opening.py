@@ -48,7 +48,7 @@ def open_store(
         timeout_s: the time limit for one call; None for no limit.
         open_timeout_s: how long opening waits for the node; None for no limit.
         client_options: further arguments of `connect`, such as `user` or `ca_file`.
-        settings: those of `open_node`. All processes must pass the same.
+        settings: those of `open_node`. If other processes use different ones, these take effect once they have left.
 
     Raises a StartupError, such as StoreConflictError, or TimeoutError.
     """
@@ -91,7 +91,7 @@ class _SharedStore(connect):
         if self._tasks is not None:
             raise RuntimeError("a store can be entered only once; call open_store again")
         keep_loop_running()
-        self._attachment = self._attachment.successor()
+        self._attachment = self._attachment.for_child()
         self._settings = replace(self._settings, before_dial=self._attachment.before_dial)
         try:
             file = await self._attachment.join(self._open_timeout_s)
@@ -102,6 +102,7 @@ class _SharedStore(connect):
         self._renewals.own = file
         self._notices.log_new()
         self._caller.tasks.start_soon(self._notices.follow)
+        self._caller.tasks.start_soon(self._attachment.apply_pending)
         return client
 
     async def __aexit__(self, *_: object) -> None:

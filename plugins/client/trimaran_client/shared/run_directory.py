@@ -1,13 +1,16 @@
 """The folder `trimaran.run` in a data directory. Only its owner and root can enter it, and it holds no data.
 
-    socket     the host listens here once its node is ready
-    wanted     asks the host to create the socket if it is missing
-    host.lock  locked by the host, from before its process starts until its node has closed
-    join.lock  locked while a client joins, and while a host decides to exit
-    terms      see terms.py; replaced only under join.lock
-    client-*   one for each client, locked while that is open; lists the leases that end with it
-    host.log   the output of a background host
-    notices    see notices.py
+    socket      the host listens here once its node is ready
+    wanted      asks the host to create the socket if it is missing
+    host.lock   locked by the host, from before its process starts until its node has closed; has its error if it fails
+    next.lock   locked by a successor, or by a client that waits for a host to exit
+    guest.lock  locked by a host that serves only commands
+    join.lock   locked while a client joins, and while a host decides to exit
+    terms       see terms.py; replaced only under join.lock
+    client-*    one for each client, named after its terms and locked while it is open; lists the leases that end with it
+    guest-*     one for each command (guest.py)
+    host.log    the output of a background host
+    notices     see notices.py
 
 Invariant: a client's file gets its name only after it is locked, so one that is not locked has ended for good.
 Methods raise OSError.
@@ -19,19 +22,23 @@ import errno
 import os
 import socket
 import stat
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from struct import Struct
 from typing import Final
 
-from trimaran.disk.datadir import check_no_etcd, check_no_failed_restore, is_used, make_dirs
-from trimaran.hooks.storage import StorageError
+from trimaran.disk.datadir import LOCK, check_no_etcd, check_no_failed_restore, is_used, make_dirs
+from trimaran.hooks.storage import StorageError, StorageLockedError
 from trimaran_client.file_locks import NO_FORK, LockFile, is_locked, local_lock_option
 from trimaran_client.log_relay import LOG
 from trimaran_client.remote.endpoint import DIRECTORY_SOCKET
 from trimaran_support.socket_paths import socket_address
 
+POLL_S: Final = 0.02
 _CLIENT: Final = "client-"
+_GUEST: Final = "guest-"
+_FAILURE_BYTES: Final = 4096
 #: The inode of the file, which a copy of the directory does not have, and a lease ID. Zeros if the slot is free.
 _SLOT: Final = Struct("<Qq")
 _NO_LOCKS: Final = (errno.ENOLCK, errno.ENOSYS, errno.ENOTSUP, errno.EOPNOTSUPP)
@@ -43,6 +50,8 @@ class RunDirectory:
         self.socket = data_dir / DIRECTORY_SOCKET
         self.path = self.socket.parent
         self.host_lock = self.path / "host.lock"
+        self.next_lock = self.path / "next.lock"
+        self.guest_lock = self.path / "guest.lock"
         self.join_lock = self.path / "join.lock"
         self.terms = self.path / "terms"
         self.log = self.path / "host.log"
@@ -116,40 +125,91 @@ class RunDirectory:
             return False
         return True
 
+    def taken(self) -> StorageLockedError | None:
+        """The obstacle if another program has the data locked. Only under `host_lock`: looking disturbs a starting host."""
+        if not is_locked(self.data_dir / LOCK):
+            return None
+        return StorageLockedError(
+            f"{self.data_dir} is in use by a node or command that does not share it: stop that, or open it with "
+            "open_store there too"
+        )
+
+    def read_failure(self) -> str:
+        """A word that differs for each failure, and the error of the last host; "" if there is none."""
+        with suppress(OSError):  # looking for the host reports it
+            return self.host_lock.read_text("utf-8", "replace").strip()
+        return ""
+
+    @contextmanager
+    def explained(self) -> Iterator[None]:
+        """Turns an OSError into a StorageError."""
+        try:
+            yield
+        except OSError as error:
+            advice = "; all processes must run as the user who owns it" if isinstance(error, PermissionError) else ""
+            raise StorageError(f"data directory {self.data_dir} cannot be used: {error}{advice}") from error
+
     # -- clients
 
-    def add_client(self) -> ClientFile | None:
+    def add_client(self, digest: str) -> LockFile | None:
         """Only under `join_lock`. None if it should be tried again."""
-        if (file := self.try_lock(self.path / "joining")) is None:
-            return None
-        try:
-            file.path = file.path.rename(self.path / f"{_CLIENT}{os.urandom(8).hex()}")
-            return ClientFile(file)
-        except BaseException:
-            file.close()
-            raise
+        return self._add(f"{_CLIENT}{os.urandom(8).hex()}.{digest}")
+
+    def add_guest(self) -> LockFile | None:
+        return self._add(f"{_GUEST}{os.urandom(8).hex()}")
+
+    def _add(self, name: str) -> LockFile | None:
+        if (file := self.try_lock(self.path / "joining")) is not None:
+            try:
+                file.path = file.path.rename(self.path / name)
+            except BaseException:
+                file.close()
+                raise
+        return file
 
     def has_clients(self) -> bool:
-        return any(map(is_locked, self._client_files()))
+        return any(map(is_locked, self._files(_CLIENT)))
+
+    def has_guests(self) -> bool:
+        return any(map(is_locked, self._files(_GUEST)))
+
+    def client_digests(self) -> set[str]:
+        return {path.suffix[1:] for path in self._files(_CLIENT) if is_locked(path)}
 
     def dead_clients(self) -> list[Path]:
-        return [path for path in self._client_files() if not is_locked(path)]
+        return [path for path in self._files(_CLIENT, _GUEST) if not is_locked(path)]
 
-    def _client_files(self) -> list[Path]:
+    def _files(self, *prefixes: str) -> list[Path]:
         with suppress(FileNotFoundError):
-            return [self.path / name for name in os.listdir(self.path) if name.startswith(_CLIENT)]
+            return [self.path / name for name in os.listdir(self.path) if name.startswith(prefixes)]
         return []
+
+
+def write_failure(host_lock: LockFile, error: str) -> None:
+    """A host writes "" when it is ready, which also reserves the space to report a full disk."""
+    text = error and f"{os.urandom(4).hex()} {error}"
+    with suppress(OSError):  # the clients still notice that the host has stopped
+        os.pwrite(host_lock.fileno(), text.encode("utf-8", "replace").ljust(_FAILURE_BYTES)[:_FAILURE_BYTES], 0)
 
 
 class ClientFile:
     """A client's own file (renewals.OwnLeases). It is not synced: a lease that it has lost still expires."""
 
-    def __init__(self, file: LockFile) -> None:
-        self._file = file
-        self._inode = os.fstat(file.fileno()).st_ino
+    def __init__(self) -> None:
+        self._file: LockFile | None = None
         self._offsets: dict[int, int] = {}
         self._free: list[int] = []
-        self.is_in_place = file.is_in_place
+
+    def is_in_place(self) -> bool:
+        return self._file is not None and self._file.is_in_place()
+
+    def move_to(self, file: LockFile) -> None:
+        if self._file is not None:
+            with self._file:
+                os.ftruncate(self._file.fileno(), 0)  # or a host that finds it again would revoke the leases
+        self._file, self._inode = file, os.fstat(file.fileno()).st_ino
+        for lease_id, offset in self._offsets.items():
+            self._write(offset, _SLOT.pack(self._inode, lease_id))
 
     def add(self, lease_id: int) -> None:
         offset = self._free.pop() if self._free else len(self._offsets) * _SLOT.size
@@ -162,6 +222,8 @@ class ClientFile:
             self._write(offset, _SLOT.pack(0, 0))
 
     def _write(self, offset: int, slot: bytes) -> None:
+        if self._file is None:
+            return
         try:
             os.pwrite(self._file.fileno(), slot, offset)
         except OSError as error:
@@ -171,10 +233,11 @@ class ClientFile:
 
     def close(self) -> None:
         """The host revokes the leases that are left."""
-        with self._file:
-            is_empty, self._offsets = not self._offsets, {}
-            if is_empty:
-                self._file.path.unlink(missing_ok=True)
+        file, is_empty, self._file, self._offsets = self._file, not self._offsets, None, {}
+        if file is not None:
+            with file, suppress(OSError):  # then a host removes it
+                if is_empty:
+                    file.path.unlink()
 
 
 def leases_of(client: Path) -> list[int]:

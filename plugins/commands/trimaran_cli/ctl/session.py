@@ -23,6 +23,7 @@ from trimaran_client.batching import is_too_large
 from trimaran_client.client import Client
 from trimaran_client.remote.backend import RemoteBackend
 from trimaran_client.remote.connecting import RemoteClient, connect
+from trimaran_client.remote.endpoint import is_directory
 from trimaran_client.remote.failures import ConnectionLost, NotSent
 from trimaran_client.undo.times import HistoryCompacted, TimesUnavailable
 
@@ -94,7 +95,12 @@ async def _log_in(client: RemoteClient) -> None:
 
 def connected(settings: Settings, **changed: Any) -> connect:
     """A client that is not opened yet. Raises ValueError for invalid endpoints or files, OSError for missing files."""
-    return connect([settings.url(each) for each in settings.endpoints], **{**settings.options(), **changed})
+    urls, options = [settings.url(each) for each in settings.endpoints], {**settings.options(), **changed}
+    if len(urls) == 1 and is_directory(urls[0]):
+        from trimaran_client.shared.guest import Guest  # only now, so that other commands start faster
+
+        return Guest(urls, **options)
+    return connect(urls, **options)
 
 
 def for_long_calls(settings: Settings) -> Settings:

@@ -11,7 +11,9 @@ from textwrap import dedent
 
 from tests.plugins.client.embedded.programs import DEADLINE_S
 from tests.servers import child_environment
+from trimaran_client.blocking.opening import open_in_thread
 from trimaran_client.file_locks import is_locked
+from trimaran_client.shared.guest import Guest
 from trimaran_client.shared.run_directory import RunDirectory
 
 
@@ -28,6 +30,11 @@ def hosts(directory):
     return list(map(int, re.findall(r"\[(\d+)\] INFO ready", RunDirectory(directory).log.read_text())))
 
 
+def releases(directory):
+    """The version of each of them."""
+    return re.findall(r"INFO ready version=(\S+)", RunDirectory(directory).log.read_text())
+
+
 def has_host(directory):
     return is_locked(RunDirectory(directory).host_lock)
 
@@ -36,6 +43,15 @@ def replace_host(directory, number=signal.SIGKILL):
     earlier = hosts(directory)
     os.kill(earlier[-1], number)
     until(lambda: hosts(directory) != earlier)
+
+
+def guest(data, dial_timeout_s=DEADLINE_S):
+    return open_in_thread(Guest([str(data)], dial_timeout_s=dial_timeout_s))
+
+
+def refusal(data):
+    with guest(data, 0.5) as client:
+        return str(until(lambda: client.passed_over))
 
 
 @contextmanager

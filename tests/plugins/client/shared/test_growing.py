@@ -8,21 +8,23 @@ from contextlib import ExitStack, contextmanager
 import pytest
 
 from tests.plugins.client.embedded.programs import DEADLINE_S
-from tests.plugins.client.shared.hosts import has_host, holding, replace_host, until
+from tests.plugins.client.shared.hosts import has_host, holding, refusal, replace_host, until
 from tests.plugins.order.server import one_postgres
 from tests.servers import child_environment, free_port, running, trimaran
 from trimaran import StartupError, StoreConflictError, connect_blocking, errors, open_store_blocking
 
 
-def test_line_connects_to_a_server_and_never_replaces_it(tmp_path):
+def test_line_connects_to_a_server_and_never_replaces_it(tmp_path, caplog):
     data = tmp_path / "data"
     with (
         running(trimaran(tmp_path, "--max-txn-ops=5")) as server,
         open_store_blocking(data, client_options={"dial_timeout_s": 2}) as store,
     ):
         open_store_blocking(data, max_txn_ops=5).close()
-        with pytest.raises(StoreConflictError, match="max_txn_ops is 5 there and the default here"):
-            open_store_blocking(data, max_txn_ops=128)
+        open_store_blocking(data, max_txn_ops=128).close()
+        assert "max_txn_ops is 5 there and the default here" in caplog.text
+        with pytest.raises(StoreConflictError, match="storage is the default there"):
+            open_store_blocking(data, storage="lmdb")
         with holding("held = trimaran.open_store_blocking('data').lock('jobs', ttl_s=3600).__enter__()", tmp_path):
             server.stop()
         with pytest.raises(errors.NotSent, match="`trimaran serve` has stopped"):
@@ -38,7 +40,7 @@ def test_line_connects_to_a_server_and_never_replaces_it(tmp_path):
             store.get("k")
 
 
-def test_settings_are_not_dropped_when_a_server_restarts(tmp_path):
+def test_settings_are_not_dropped_when_a_server_restarts(tmp_path, caplog):
     data = tmp_path / "data"
     with running(trimaran(tmp_path, "--max-txn-ops=5")) as server:
         assert not (data / "trimaran.run/socket").exists(), "nothing has requested it"
@@ -49,11 +51,11 @@ def test_settings_are_not_dropped_when_a_server_restarts(tmp_path):
             open_store_blocking(data, listen_peer_urls="http://127.0.0.1:0", open_timeout_s=0.1)
         open_store_blocking(data, listen_peer_urls="http://127.0.0.1:0", max_txn_ops=5).close()
         server.start()
-        with open_store_blocking(data, max_txn_ops=5) as store:
+        with open_store_blocking(data, max_txn_ops=5):
             server.stop()
             server.command.pop()
             server.start()
-            until(lambda: "max_txn_ops is the default there" in str(store.passed_over))
+            until(lambda: "max_txn_ops is the default there" in caplog.text)
     (data / "trimaran.run/terms").unlink()
     open_store_blocking(data).close()
 
@@ -84,6 +86,7 @@ def test_processes_share_a_member_of_a_cluster(tmp_path, monkeypatch):
         open_store_blocking("cluster.toml", name="a", open_timeout_s=2)
     until(lambda: not has_host(tmp_path / "a"))
     check_members(tmp_path, "abc")
+    assert "a member of a cluster" in refusal(tmp_path / "a")
 
 
 @pytest.mark.long
@@ -127,7 +130,7 @@ def test_commands_reach_an_encrypted_store_by_its_directory(tmp_path):
         with start("watch k --rev 1") as watch:
             lines = [watch.stdout.readline() for _ in range(3)]
         assert lines == ["PUT\n", "k\n", "v\n"]
-    assert "no process has this directory open" in output("get k", 1)
+    assert output("get k") == "k\nv\n"
 
 
 @pytest.mark.long

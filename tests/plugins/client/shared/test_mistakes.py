@@ -13,18 +13,17 @@ from tests.plugins.client.shared.hosts import has_host, holding, hosts, replace_
 from trimaran import ConfigError, StorageError, StoreConflictError, open_store_blocking
 
 
-def test_other_settings_or_releases_conflict_until_all_have_closed(tmp_path, monkeypatch):
-    with open_store_blocking(tmp_path, max_txn_ops=5, discovery_password="hunter2"):
-        same = {"max_txn_ops": "5", "discovery_password": "hunter2", "storage": "sqlite"}
-        open_store_blocking(tmp_path, **same).close()
-        with pytest.raises(StoreConflictError, match="max_txn_ops is 5 there and the default here") as raised:
-            open_store_blocking(tmp_path)
-        assert "hunter2" not in str(raised.value) + (tmp_path / "trimaran.run/terms").read_text()
-        with monkeypatch.context() as patch:
-            patch.setattr(trimaran, "__version__", "9.9.0")
-            with pytest.raises(StoreConflictError, match=r"9\.9\.0 here"):
-                open_store_blocking(tmp_path, **same)
-    open_store_blocking(tmp_path).close()
+def test_other_access_control_conflicts_until_all_have_closed(tmp_path, caplog):
+    (policy := tmp_path / "policy.toml").write_text("[roles.all]\nembedded = true\nadmin = true")
+    data, guarded = tmp_path / "data", {"authorization": "policy", "policy_file": policy}
+    with open_store_blocking(data, max_txn_ops=5, discovery_password="hunter2"):
+        open_store_blocking(data, max_txn_ops="5", discovery_password="hunter2", storage="sqlite").close()
+        assert "pending" not in caplog.text
+        open_store_blocking(data).close()
+        with pytest.raises(StoreConflictError, match="authorization is the default there and 'policy' here"):
+            open_store_blocking(data, **guarded)
+        assert "hunter2" not in caplog.text + (data / "trimaran.run/terms").read_text()
+    open_store_blocking(data, **guarded).close()
 
 
 def test_next_host_has_the_settings_from_when_the_store_was_opened(tmp_path, monkeypatch):
@@ -123,15 +122,17 @@ def test_plugin_objects_are_compared_by_their_state_in_any_process(tmp_path, mon
             return trimaran.open_store_blocking("data", admission=[functools.partial(rules.deny, set(keys.split()))])
     """
     program = """
+        import io, logging
+        logging.basicConfig(stream=(log := io.StringIO()))
         for keys in (b"e d c b a", b"a"):
             try:
                 with open_store(keys) as store:
                     store.put("a", b"")
             except Exception as error:
-                print("denied" in str(error), "admission is" in str(error))
+                print("denied" in str(error), "admission is" in log.getvalue())
     """
     with holding(opening + "    store = open_store(b'a b c d e')", tmp_path):
-        assert run(opening + program, tmp_path) == ["True False", "False True"]
+        assert run(opening + program, tmp_path) == ["True False", "True True"]
 
 
 @pytest.mark.parametrize("start", ["import app", "exec(pathlib.Path('app.py').read_text())"])

@@ -1,0 +1,80 @@
+"""The settings of a host for commands (trimaran_client/shared/guest.py): the program's storage, limits and checks.
+
+It has no listener, runs no task, and upgrades nothing. A check that it cannot load fails closed.
+"""
+
+from __future__ import annotations
+
+import ast
+from dataclasses import replace
+from typing import Any, Final
+
+from trimaran.api.policy import Request
+from trimaran.disk.datadir import read_format
+from trimaran.node import ConfigError
+from trimaran.runtime.storage.repair_files import read_peers
+from trimaran_client.shared.run_directory import RunDirectory
+from trimaran_client.shared.terms import NO_DIGEST, read_terms
+from trimaran_settings.keywords import Resolved, resolve
+from trimaran_settings.record import FILE, Record, make_record, read_record
+
+_REQUIRED: Final = ("storage", "log_storage", "wrappers", "authorization")
+_ADVICE: Final = "run the command while the store's program has it open with open_store"
+
+
+def guest_settings(run: RunDirectory) -> Resolved:
+    """Raises OSError, or a StartupError."""
+    stored = read_format(run.data_dir)
+    if len(read_peers(run.data_dir) or ()) > 1:
+        raise ConfigError(
+            f"{run.data_dir} belongs to a member of a cluster: start it, or use another member's endpoint"
+        )
+    record = _newest_record(run)
+    lacking = [name for name in record.incomplete if name in _REQUIRED]
+    if "wrappers" in stored and "wrappers" not in record.settings:
+        lacking.append("wrappers")
+    if lacking:
+        raise ConfigError(f"{run.data_dir} is closed, and only its program has the setting {lacking[0]}: {_ADVICE}")
+    keywords = {"storage": stored.get("state"), "log_storage": stored.get("log"), **record.settings}
+    resolved = resolve(keywords | {"data_dir": run.data_dir, "log_level": "info"})
+    checks = [_refuse_writes] if "admission" in record.incomplete else []
+    config = replace(
+        resolved.config,
+        admission=(*resolved.config.admission, *checks),
+        auto_defragment=False,
+        keeps_alarm=True,
+        keeps_version=True,
+        has_earlier_clients=record.has_network,
+    )
+    return resolved._replace(config=config)
+
+
+def _refuse_writes(request: Request) -> str | None:
+    if request.puts or request.deletes or request.rpc.endswith(("/LeaseRevoke", "/Compact")):
+        return f"the store is closed, and only its program can check this write: {_ADVICE}"
+    return None
+
+
+def _newest_record(run: RunDirectory) -> Record:
+    """Release 0.5 writes no record, but the terms of a shared store have most of it."""
+    record, terms = read_record(run.data_dir), read_terms(run) if run.terms.exists() else None
+    is_first_release = terms is not None and terms.digest == NO_DIGEST
+    if record and not (is_first_release and run.terms.stat().st_mtime > (run.data_dir / FILE).stat().st_mtime):
+        return record
+    given: dict[str, Any] = {}
+    options: dict[str, dict[str, Any]] = {}
+    for name, text in terms.settings.items() if terms else ():
+        table, _, option = name.rpartition(".")
+        (options.setdefault(table, {}) if table else given)[option] = _value(text)
+    if "observer.audit" in options:
+        given.setdefault("observers", "audit")
+    record = make_record(given, options, has_network=any(name.startswith("listen_") for name in given))
+    return record._replace(settings=record.settings | {"auto_compaction_retention": "0"})
+
+
+def _value(text: str) -> Any:
+    """An opaque object if the text is a hash, or the name of a function."""
+    try:
+        return text if text.startswith("/") else ast.literal_eval(text)
+    except (ValueError, SyntaxError):
+        return object()

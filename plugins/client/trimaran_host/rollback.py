@@ -1,0 +1,58 @@
+"""Makes way for release 0.5, whose clients start no successor (succession.py) and cannot open newer data."""
+
+from __future__ import annotations
+
+import logging
+from typing import Final, cast
+
+import trio
+
+from trimaran.api.errors import ApiError
+from trimaran.failures import StartupError
+from trimaran.runtime.node import Node
+from trimaran_client.embedded.opening import EmbeddedNode
+from trimaran_client.shared.run_directory import RunDirectory
+from trimaran_client.shared.terms import NO_DIGEST, read_terms, write_terms
+from trimaran_host.sharing import POLL_S, RETRY_S, wait_for_lock
+
+_FIRST_CLUSTER_VERSION: Final = "3.7.5"
+_CLIENTS_POLL_S: Final = 1.0
+_DOWNGRADE_S: Final = 10.0
+_LOG: Final = logging.getLogger("trimaran")
+
+
+async def wait_for_rollback(run: RunDirectory, client: EmbeddedNode) -> None:
+    """Returns once the terms and the data are those of release 0.5, because all clients are. The host must then stop."""
+
+    def is_due() -> bool:
+        return run.client_digests() == {NO_DIGEST} and read_terms(run).digest != NO_DIGEST
+
+    while True:
+        await trio.sleep(_CLIENTS_POLL_S)
+        try:
+            if await trio.to_thread.run_sync(is_due, abandon_on_cancel=True) and await _downgrade(client):
+                with await wait_for_lock(run, run.join_lock):
+                    if is_due():
+                        write_terms(run, read_terms(run).for_first_release())
+                        _LOG.info("stopping: all clients run an older release")
+                        return
+        except (OSError, ApiError, StartupError) as error:
+            _LOG.warning("rollback_failed reason=%s", error)
+            await trio.sleep(RETRY_S)
+
+
+async def _downgrade(client: EmbeddedNode) -> bool:
+    """Whether the data is at the older version. A cluster's version is left to its operator."""
+    member = cast(Node, client.node).member
+    if member.is_alone and member.machine.version.target is None:
+        await client.maintenance.downgrade_enable(_FIRST_CLUSTER_VERSION)
+    await finish_downgrade(client)
+    return str(member.storage_version) == _FIRST_CLUSTER_VERSION
+
+
+async def finish_downgrade(client: EmbeddedNode) -> None:
+    """The older release may open the store next."""
+    member = cast(Node, client.node).member
+    with trio.move_on_after(_DOWNGRADE_S):
+        while member.is_alone and member.machine.version.target not in (None, member.storage_version):  # noqa: ASYNC110
+            await trio.sleep(POLL_S)

@@ -1,0 +1,105 @@
+"""Commands on a store that no program has open."""
+
+import os
+import subprocess
+import sys
+
+import pytest
+
+import trimaran
+from tests.compatibility.released.released_build import package_path, released_build
+from tests.plugins.client.embedded.programs import DEADLINE_S
+from tests.plugins.client.shared.hosts import guest, has_host, holding, hosts, refusal
+from tests.servers import child_environment
+from trimaran import errors, open_node_blocking, open_store_blocking
+from trimaran_settings.record import make_record
+
+
+def command(data, words):
+    arguments = [sys.executable, "-m", "trimaran", *words.split()]
+    environment = child_environment() | {"ETCDCTL_ENDPOINTS": str(data), "ETCDCTL_COMMAND_TIMEOUT": "60s"}
+    return subprocess.check_output(arguments, cwd=data.parent, env=environment, text=True, timeout=DEADLINE_S)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("opening", [open_node_blocking, open_store_blocking])
+def test_commands_use_a_closed_store_without_its_tasks_and_leave_its_settings(tmp_path, monkeypatch, opening):
+    def others():
+        files = [*tmp_path.glob("backup/*/*"), *data.glob("trimaran.[sh]*"), *data.glob("*/terms")]
+        return {path: path.read_bytes() for path in files}
+
+    monkeypatch.chdir(tmp_path)
+    command(data := tmp_path / "data", "encryption add-key data.key")
+    encrypted = {"wrappers": "encrypted", "plugin_options": {"wrapper.encrypted": {"key_file": "data.key"}}}
+    retention = {"auto_compaction_mode": "revision", "auto_compaction_retention": 1}
+    with opening(data_dir="data", storage="lmdb", backup_url="backup", **encrypted, **retention) as store:
+        revision = store.put("k", b"1").revision
+    before = others()
+    monkeypatch.chdir("/")
+    with guest(data) as client:
+        assert [client.increment("k") for _ in range(3)] == [2, 3, 4]
+    assert command(data, f"get k --rev {revision}") == "k\n1\n"
+    command(data, "snapshot save saved.db")
+    assert (others(), has_host(data)) == (before, False)
+
+
+@pytest.mark.parametrize("name", [".", "missing"])
+def test_command_creates_no_store(tmp_path, name):
+    assert "contains no store" in refusal(tmp_path / name)
+    assert not os.listdir(tmp_path)
+
+
+@pytest.mark.long
+def test_commands_host_makes_way_for_the_program_and_returns_after_it(tmp_path):
+    open_node_blocking(data_dir=tmp_path).close()
+    with guest(tmp_path) as client, client.watch("k") as watch:
+        with open_store_blocking(tmp_path, max_txn_ops=1) as store:
+            with pytest.raises(errors.TooManyOps):
+                store.txn(success=[trimaran.Put("a"), trimaran.Put("b")])
+            store.put("k", b"1")
+        client.put("k", b"2")
+        assert [watch.next(DEADLINE_S).kv.value for _ in range(2)] == [b"1", b"2"]
+    assert (len(hosts(tmp_path)), has_host(tmp_path)) == (3, False)
+
+
+@pytest.mark.long
+def test_checks_of_a_closed_store_apply_or_fail_closed(tmp_path):
+    data, policy = tmp_path / "data", tmp_path / "policy.toml"
+    policy.write_text('[roles.app]\nembedded = true\nallow = [{prefix = "app/", access = "readwrite"}]')
+    open_node_blocking(data_dir=data, authorization="policy", policy_file=policy, admission=[lambda _: None]).close()
+    with guest(data) as client:
+        assert client.get("app/k") is None
+        with pytest.raises(errors.PermissionDenied):
+            client.get("other")
+        with pytest.raises(errors.ApiError, match="only its program can check this write"):
+            client.put("app/k", b"")
+    with open_node_blocking(data_dir=data, authorization=[lambda *_: None]):
+        assert "does not share it" in refusal(data)
+    assert "only its program has the setting authorization" in refusal(data)
+
+
+def test_record_has_no_secret():
+    options = {"wrapper.vault": {"passphrase": "hunter2"}, "observer.hook": {"url": "https://me:hunter2@host"}}
+    record = make_record({"wrappers": ["vault"], "observers": ["hook"]}, options, has_network=False)
+    assert (record.incomplete, "hunter2" in str(record)) == (["wrappers", "observers"], False)
+
+
+@pytest.mark.long
+def test_last_release_can_open_the_store_after_a_command_or_a_downgrade(tmp_path):
+    data, older = tmp_path / "data", ["env", f"PYTHONPATH={package_path(released_build(tmp_path / 'old', '2e27791'))}"]
+
+    def run_older(expected):
+        program = "with trimaran.open_store_blocking('data', storage='lmdb', max_txn_ops=4, open_timeout_s=120) as s:"
+        with holding(f"{program} assert s.increment('n') == {expected}", tmp_path, older):
+            pass
+
+    run_older(1)
+    with guest(data) as client:
+        client.put("n", b"5", ttl_s=3600)
+        with pytest.raises(errors.TooManyOps):
+            client.txn(success=[trimaran.Get("n")] * 5)
+    run_older(6)
+    with open_node_blocking(data_dir=data, storage="lmdb") as node:
+        node.put("n", b"7", ttl_s=3600)
+    command(data, "downgrade enable 3.7.5")
+    run_older(8)
