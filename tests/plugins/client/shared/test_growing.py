@@ -22,7 +22,7 @@ def test_line_connects_to_a_server_and_never_replaces_it(tmp_path, caplog):
     ):
         open_store_blocking(data, max_txn_ops=5).close()
         open_store_blocking(data, max_txn_ops=128).close()
-        assert "max_txn_ops is 5 there and the default here" in caplog.text
+        until(lambda: "max_txn_ops is 5 there and the default here" in caplog.text)
         with pytest.raises(StoreConflictError, match="storage is the default there"):
             open_store_blocking(data, storage="lmdb")
         with holding("held = trimaran.open_store_blocking('data').lock('jobs', ttl_s=3600).__enter__()", tmp_path):

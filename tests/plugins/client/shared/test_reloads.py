@@ -50,7 +50,7 @@ def counting(store):
 def test_new_setting_takes_effect_when_the_last_old_process_has_left(tmp_path, caplog):
     data = tmp_path / "data"
     with holding(OPENING, tmp_path) as old, open_store_blocking(data, max_txn_ops=8) as new:
-        assert "max_txn_ops is the default there and 8 here. The change is pending" in caplog.text
+        until(lambda: "max_txn_ops is the default there and 8 here. The change is pending" in caplog.text)
         assert not has_limit(new)
         with new.lock("jobs") as lock, new.watch("k") as watch:
             with counting(new):
