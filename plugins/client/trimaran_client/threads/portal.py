@@ -24,6 +24,7 @@ from trimaran_client.threads.monkeypatching import check_not_patched
 from trimaran_client.forking import ForkedClient
 from trimaran_client.threads.crossing import wait_any
 from trimaran_client.threads.runner import RUNNING, Runner
+from trimaran_client.threads.uwsgi_forks import prepare_uwsgi
 
 C = TypeVar("C")
 T = TypeVar("T")
@@ -42,6 +43,7 @@ class Portal(Generic[C]):
 
     def __init__(self, opening: Callable[[], AbstractAsyncContextManager[C]], name: str) -> None:
         check_not_patched()
+        prepare_uwsgi()
         self._runner: Runner[C] = Runner(opening, name)
         weakref.finalize(self, self._runner.close_forgotten).atexit = False
         self.begin = self._runner.begin
