@@ -6,6 +6,7 @@ holding.py         async context managers, used from threads
 callbacks.py       the caller's functions, called from async code
 binding.py         which async object an adapter calls in this process
 adapters.py        what all classes here are built from
+followers.py       adapters that open at their first use in each process
 acquiring.py       adapters for methods that acquire or release
 pool.py            connections on which a calling thread does its own I/O
 direct.py          unary calls over those

@@ -149,7 +149,7 @@ class IteratorAdapter(Generic[T]):
             return self._take(taken, None)
         except BaseException as error:
             self._items.put_back(taken)
-            if not (isinstance(error, ClientClosed) and self.binding.portal.is_closing):
+            if not (isinstance(error, ClientClosed) and self.binding.latest().portal.is_closing):
                 raise
         LOG.warning("%s stopped: the client is closed", type(self).__name__)
         raise StopIteration

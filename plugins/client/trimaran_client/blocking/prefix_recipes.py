@@ -14,7 +14,6 @@ from trimaran_client.blocking.adapters import (
     Adapter,
     ContextAdapter,
     Forwarded,
-    IteratorAdapter,
     PullingAdapter,
     blocking,
     deriving,
@@ -23,14 +22,14 @@ from trimaran_client.blocking.adapters import (
     run_on_thread,
 )
 from trimaran_client.blocking.client import BlockingClient
+from trimaran_client.blocking.followers import FollowerAdapter, FollowerBinding, FollowerLoop, ValueAdapter
 from trimaran_client.blocking.holding import Entering
 from trimaran_client.blocking.waiting import call_in
 from trimaran_client.blocking.watching import BlockingScan, BlockingWatch
 from trimaran_client.client import Client
-from trimaran_client.following.follower import Values
 from trimaran_client.following.prefix_feed import PAGE_SIZE
 from trimaran_client.locks.session import TTL_S
-from trimaran_client.recipes.cache import HISTORY, SIZE_BYTES_MAX, Cache, CacheChanges
+from trimaran_client.recipes.cache import HISTORY, SIZE_BYTES_MAX, Cache
 from trimaran_client.recipes.leasing_kv import LeasingClient, leasing
 from trimaran_client.recipes.mirror import TXN_OPS_MAX, Copy, CopyProgress, Mirror, copy
 from trimaran_client.recipes.naming import Endpoint, EndpointManager, EndpointWatch, Resolver, Update
@@ -134,11 +133,7 @@ class BlockingEndpointWatch(PullingAdapter[tuple[Update, ...], EndpointWatch]):
     revision = Forwarded[int]()
 
 
-class BlockingResolver(PullingAdapter[dict[bytes, Endpoint], Resolver]):
-    def __iter__(self) -> IteratorAdapter[dict[bytes, Endpoint]]:
-        """Each loop has its own position."""
-        return PullingAdapter(self.portal, Values(self.inner))
-
+class BlockingResolver(ValueAdapter[dict[bytes, Endpoint], Resolver]):
     @property
     def endpoints(self) -> dict[bytes, Endpoint]:
         return run_on_thread(self.portal, lambda: self.inner.endpoints)
@@ -158,18 +153,21 @@ class BlockingEndpointManager(Adapter[EndpointManager]):
     update = blocking(EndpointManager.update)
     list = blocking(EndpointManager.list)
     watch = entering(EndpointManager.watch, BlockingEndpointWatch)
-    resolver = entering(EndpointManager.resolver, BlockingResolver)
+
+    def resolver(self) -> BlockingResolver:
+        """Same as EndpointManager.resolver. `with` is optional."""
+        return BlockingResolver.of(FollowerBinding(self.binding, EndpointManager.resolver))
 
 
 # -- the cache
 
 
-class BlockingCacheChanges(PullingAdapter[Event, CacheChanges]):
+class BlockingCacheChanges(FollowerLoop[Event]):
     """The changes of a cache, in order."""
 
 
-class BlockingCache(ContextAdapter[Cache], Adapter[Cache]):
-    """`with BlockingCache(client, "config/") as cache:`. A peek calls into the client's thread but not the server."""
+class BlockingCache(FollowerAdapter[Cache]):
+    """`with` is optional: the first use opens it. A peek calls into the client's thread but not the server."""
 
     def __init__(
         self,
@@ -180,12 +178,13 @@ class BlockingCache(ContextAdapter[Cache], Adapter[Cache]):
         history: int = HISTORY,
         page_size: int = PAGE_SIZE,
     ) -> None:
-        def make() -> Cache:
-            return Cache(client.inner, prefix, size_bytes_max=size_bytes_max, history=history, page_size=page_size)
+        make = partial(Cache, prefix=prefix, size_bytes_max=size_bytes_max, history=history, page_size=page_size)
+        self.binding = FollowerBinding(client.binding, make)
 
-        super().__init__(client.portal, run_on_thread(client.portal, make))
+    @property
+    def prefix(self) -> bytes:
+        return self.binding.inner.prefix
 
-    prefix = Forwarded[bytes]()
     revision = Forwarded[int]()
     size_bytes = Forwarded[int]()
     error = Forwarded[Exception | None]()
@@ -197,7 +196,12 @@ class BlockingCache(ContextAdapter[Cache], Adapter[Cache]):
     peek_prefix = on_thread(Cache.peek_prefix)
     get = blocking(Cache.get)
     wait_revision = blocking(Cache.wait_revision)
-    changes = deriving(Cache.changes, BlockingCacheChanges)
+
+    def changes(self) -> BlockingCacheChanges:
+        """Same as Cache.changes."""
+        changes = BlockingCacheChanges(self.portal, run_on_thread(self.portal, self.inner.changes))
+        changes._follower = self
+        return changes
 
 
 # -- leasing clients

@@ -6,13 +6,14 @@ from datetime import timedelta
 from functools import partial
 from typing import Any, TypeVar
 
-from trimaran_client.blocking.adapters import Adapter, Forwarded, IteratorAdapter, PullingAdapter
+from trimaran_client.blocking.adapters import Adapter, Forwarded, IteratorAdapter
+from trimaran_client.blocking.binding import Binding
+from trimaran_client.blocking.followers import FollowerBinding, ValueAdapter
 from trimaran_client.blocking.holding import Entering
 from trimaran_client.blocking.pulling import PullEvents
 from trimaran_client.blocking.waiting import call_in
 from trimaran_client.client import Client
 from trimaran_client.codec import Codec
-from trimaran_client.following.follower import Values
 from trimaran_client.following.live import Live
 from trimaran_client.requests import KeyLike
 from trimaran_client.threads.portal import Portal
@@ -48,17 +49,14 @@ async def _step(watch: TypedWatch[V]) -> list[tuple[TypedEvent[V] | Exception, i
         return [(error, watch.next_revision)]
 
 
-class BlockingLive(PullingAdapter[V, Live[V]]):
-    """Reading `value` does not call into the client's thread."""
-
-    def __iter__(self) -> IteratorAdapter[V]:
-        """Each loop has its own position."""
-        return PullingAdapter(self.portal, Values(self.inner))
+class BlockingLive(ValueAdapter[V, Live[V]]):
+    """Reading `value` does not call into the client's thread, once it is open in this process."""
 
     @property
     def value(self) -> V:
-        self.portal.check_open()
-        return self.inner.value
+        bound: Binding[Live[V]] = self.binding.current()
+        bound.portal.check_open()
+        return bound.inner.value
 
     error = Forwarded[Exception | None]()
 
@@ -104,6 +102,6 @@ class BlockingCodecView(Adapter[CodecView[V]]):
         make = partial(self.inner.watch_prefix, prefix, start_revision=start_revision)
         return Entering(self.portal, make, BlockingTypedWatch[V])
 
-    def live(self, key: KeyLike, *, default: V | None = None) -> Entering[BlockingLive[V]]:
-        """The key's latest valid value, kept up to date: `with view.live("config") as config: config.value`."""
-        return Entering(self.portal, partial(self.inner.live, key, default=default), BlockingLive[V])
+    def live(self, key: KeyLike, *, default: V | None = None) -> BlockingLive[V]:
+        """The key's latest valid value, kept up to date: `config = view.live("config")`. `with` is optional."""
+        return BlockingLive.of(FollowerBinding(self.binding, lambda view: view.live(key, default=default)))

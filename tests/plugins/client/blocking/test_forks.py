@@ -1,5 +1,7 @@
 """A connected client in a forked child. test_threads.py has what the child must not inherit."""
 
+import gc
+
 import pytest
 
 import trimaran
@@ -113,3 +115,62 @@ def test_child_keeps_a_relative_socket_after_a_change_of_directory(tmp_path):
                 print(own.get("k") is not None, other.get("k"))
     """
     assert run(PRELUDE + program, tmp_path) == ["True None"]
+
+
+@pytest.mark.parametrize("before", ["pass", "use()", "[blocks.enter_context(each) for each in (live, cache, names)]"])
+def test_live_values_caches_and_resolvers_follow_changes_in_each_process(tmp_path, url, before):
+    program = f"""
+        import contextlib
+
+        def use():
+            live.value, len(cache), names.addresses
+            changes = cache.changes()
+            n = client.increment("n")
+            manager.add("service/a", recipes.Endpoint(str(n)))
+            while live.next() != n or live.value != n:
+                pass
+            while int(next(changes).kv.value) != n:
+                pass
+            next(_ for _ in names if names.addresses == (str(n),))
+            return int(cache.get("n").value) == n
+
+        def show():
+            print(use(), flush=True)
+
+        with trimaran.connect_blocking(sys.argv[1], timeout_s=200) as client, contextlib.ExitStack() as blocks:
+            manager = recipes.BlockingEndpointManager(client, "service")
+            live, names = client.typed(JSON).live("n", default=0), manager.resolver()
+            cache = recipes.BlockingCache(client, "n")
+            {before}
+            in_child(lambda: (show(), in_child(show), blocks.close()))
+            show()
+    """
+    assert run(PRELUDE + program, tmp_path, url) == ["True"] * 3
+
+
+def test_live_value_without_a_block_is_open_while_it_is_referenced():
+    with trimaran.open_node_blocking(storage="memory") as node:
+        live = node.typed(trimaran.client.JSON).live("k")
+        with pytest.raises(KeyError):
+            live.next()
+        node.put("k", b"1")
+        loop = iter(live)
+        del live
+        gc.collect()
+        assert next(loop) == 1
+        node.put("k", b"2")
+        assert next(loop) == 2
+        del loop
+        while node.portal.calls:
+            gc.collect()
+            node.get("k")
+
+
+def test_live_value_does_not_reopen_after_its_block():
+    with trimaran.open_node_blocking(storage="memory") as node:
+        live = node.typed(trimaran.client.JSON).live("k", default=1)
+        assert live.value == 1
+        with live:
+            assert live.value == 1
+        with pytest.raises(trimaran.client.NotOpen):
+            _ = live.value
