@@ -21,6 +21,7 @@ class ConnectionAddress(str):
     """A `Call.peer` that identifies one connection, even if others have the same text, as on a Unix socket.
 
     Make one for each connection: it then has its own turn among waiting writes. Limits per host use only the text.
+    If a subclass has a `label`, diagnostics show that instead.
     """
 
     __slots__ = ()

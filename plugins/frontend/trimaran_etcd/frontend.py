@@ -12,7 +12,7 @@ import socket
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
-from itertools import islice
+from itertools import count, islice
 from typing import Final
 
 import trio
@@ -38,6 +38,7 @@ from trimaran_etcd.options import EXTENSIVE, EtcdOptions
 from trimaran_etcd.poll import HANDSHAKES_ROUND_S, Poll
 from trimaran_etcd.program import ProgramAddress
 from trimaran_etcd.tracing import Tracing
+from trimaran_etcd.unix_peers import UnixAddress, process_label
 from trimaran_etcd.wire import ClientWire, FrontendState
 from trimaran_support.keepalive import enable_keepalive
 
@@ -90,6 +91,7 @@ class EtcdFrontend:
         self._tracing = tracing
         self._make_poll = make_poll
         self.connections_max = min(self._options.connections_max, _files_for_clients())
+        self._unix_numbers = count(1)
         self._refusals = 0
         self._refusal_logged_at = float("-inf")
         self._wheel = DeadlineWheel()
@@ -239,10 +241,17 @@ class EtcdFrontend:
             accepted.close()
             return
         tls = None if listener.tls is None else listener.tls.layer()
-        peer = (ProgramAddress if listener.is_for_program else ConnectionAddress)(_peer_name(address, listener))
+        peer = self._peer(accepted, _peer_name(address, listener), listener)
         wire = ClientWire(shared, accepted, peer, tls, listener.serves, bool(listener.plain_url))
         self._wires[wire] = None
         wire.start()
+
+    def _peer(self, accepted: socket.socket, name: str, listener: Listener) -> ConnectionAddress:
+        if accepted.family != socket.AF_UNIX:
+            return ConnectionAddress(name)
+        peer = (ProgramAddress if listener.is_for_program else UnixAddress)(name)
+        peer.label = process_label(accepted, next(self._unix_numbers))
+        return peer
 
     def _evict_idle(self) -> bool:
         """Close the connection that has been idle longest among those checked; False if all are busy."""

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
-from trimaran.api.call import ConnectionAddress, InProcess
+from trimaran.api.call import InProcess
+from trimaran_etcd.unix_peers import UnixAddress
 
 if TYPE_CHECKING:
     from trimaran_etcd.call import GrpcCall
@@ -14,7 +15,7 @@ if TYPE_CHECKING:
 CREDENTIAL_FIELDS: Final = frozenset({"token", "authorization", "trimaran-has-user"})
 
 
-class ProgramAddress(ConnectionAddress):
+class ProgramAddress(UnixAddress):
     """The peer of a connection to a listener that only the program's own user can reach."""
 
     __slots__ = ()

@@ -696,7 +696,8 @@ class ClientWire:
         elif http1 is not None:
             protocol, calls, unread_bytes = "http/1.1", int(http1.phase == "call"), http1.unread_bytes
         age_s, idle_s, is_tls = now - self._opened_at, now - self._read_at, self._tls is not None
-        return OpenConnection(self.peer, self._common_name, protocol, is_tls, age_s, idle_s, calls, unread_bytes)
+        address = getattr(self.peer, "label", self.peer)
+        return OpenConnection(address, self._common_name, protocol, is_tls, age_s, idle_s, calls, unread_bytes)
 
     def _wait_for(self, wait: Wait, since: float) -> None:
         """Replace the connection's timer."""

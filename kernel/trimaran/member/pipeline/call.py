@@ -119,12 +119,14 @@ class ServedCall:
     @property
     def address(self) -> str:
         """For operators. Like `user`, it is read while entries are applied, so a frontend's mistake must not raise."""
-        return str(getattr(self.outer, "peer", ""))
+        peer = getattr(self.outer, "peer", "")
+        return str(getattr(peer, "label", peer))
 
     @property
     def connection(self) -> str:
         """Calls with the same value share their turns. See api.call.ConnectionAddress."""
-        return str(getattr(getattr(self.outer, "peer", ""), "connection", self.address))
+        peer = getattr(self.outer, "peer", "")
+        return str(getattr(peer, "connection", peer))
 
     @property
     def cancelled(self) -> bool:
