@@ -61,7 +61,7 @@ def _name(path: str) -> Iterator[Entry]:
 
 def _plugins() -> Iterator[Entry]:
     points = distribution("trimaran").entry_points
-    for group in sorted(points.groups - {"console_scripts", "trimaran.kernel"}):
+    for group in sorted(points.groups - {"console_scripts", "pyinstaller40", "trimaran.kernel"}):
         yield f"plugins {group}", sorted(points.select(group=group).names)
         for point in points.select(group=group):
             declaration = getattr(point.load(), group.replace(".", "_"))()

@@ -39,11 +39,15 @@ def test_every_package_is_an_entry_point_or_a_library() -> None:
         "trimaran_testing",
         "trimaran_tools",
     }
-    assert named == {path.name for path in PACKAGES} - libraries
+    assert named - {"trimaran_support"} == {path.name for path in PACKAGES} - libraries  # it has the PyInstaller hook
 
 
 def test_entry_point_groups_are_the_kinds_of_the_loader() -> None:
-    assert set(PROJECT["project"]["entry-points"]) == {"trimaran.kernel", *(kind.group for kind in KINDS)}
+    assert set(PROJECT["project"]["entry-points"]) == {
+        "pyinstaller40",
+        "trimaran.kernel",
+        *(kind.group for kind in KINDS),
+    }
 
 
 def test_every_tool_knows_all_import_directories() -> None:
