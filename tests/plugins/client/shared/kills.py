@@ -13,7 +13,7 @@ from collections import defaultdict
 from pathlib import Path
 
 import trimaran
-from trimaran.errors import CallTimeout, ConnectionLost
+from trimaran.errors import ConnectionLost
 
 WORKERS = 8
 DEADLINE_S = 60
@@ -56,7 +56,7 @@ def work():
                 step()
             except ConnectionLost:
                 record("unknown")
-            except CallTimeout as error:
+            except TimeoutError as error:
                 # A takeover can outlast the wait for a release. If the release were then dropped, the run would not end.
                 if "continues in the background" not in str(error):
                     raise

@@ -78,9 +78,9 @@ def test_warnings_and_advice_reach_the_program_and_etcd_clients_get_the_exact_te
 @pytest.mark.parametrize(
     ("name", "value", "spelling"), [("auto_compaction_retention", 0, "0"), ("auto_disarm_nospace", False, "false")]
 )
-def test_explicit_default_of_a_server_conflicts_only_with_a_host_without_it(tmp_path, name, value, spelling):
+def test_explicit_default_of_a_server_differs_only_from_a_host_without_it(tmp_path, name, value, spelling):
     terms, unset = make_plan(tmp_path, {name: value}).terms, Terms(trimaran.__version__, {})
-    assert terms.conflicts(unset, [name])
-    assert unset.conflicts(terms, [])
-    assert not terms.conflicts(make_plan(tmp_path, {name: spelling}).terms, [name])
-    assert not terms.conflicts(unset._replace(is_server=True), [name])
+    assert terms.differences(unset, [name])
+    assert unset.differences(terms, [])
+    assert not terms.differences(make_plan(tmp_path, {name: spelling}).terms, [name])
+    assert not terms.differences(unset._replace(is_server=True), [name])
