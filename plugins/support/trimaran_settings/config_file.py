@@ -30,9 +30,10 @@ _PLUGIN_HEADER = re.compile(rf"^([ \t]*\[)[ \t]*((?:{'|'.join(PLUGIN_TABLES)})[ 
 _APART = "options of plugins"
 #: In all text of a TOML file, it stands for the directory of that file.
 CONFIG_DIR = "{config_dir}"
-RESTORE_MARK, REMOVAL_MARK = "restore-incomplete", "member-removed"
+INIT_MARK, RESTORE_MARK, REMOVAL_MARK = "init-incomplete", "restore-incomplete", "member-removed"
 #: The `cluster` commands put these keys in a member's file, so that it does not start in any way.
 MARKS = {
+    INIT_MARK: "`trimaran cluster init --from` has not finished; if it was interrupted, empty its directory and repeat it",
     RESTORE_MARK: "`trimaran cluster restore` has not finished: run the remaining `steps.sh` lines that it printed, "
     "in order, or if there were none, repeat the restore",
     REMOVAL_MARK: "this member was removed; if `trimaran cluster remove-member` was interrupted, repeat it",

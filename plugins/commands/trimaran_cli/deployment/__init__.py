@@ -12,6 +12,7 @@ live.py          changes the members of the running cluster
 child.py         the program of one member's process
 waiting.py       why a member is not ready, from its log
 runner.py        starts, watches and stops those processes
+seeding.py       gives a new cluster the data of a store or snapshot
 commands.py      `init` and `run`
 users.py         `add-user`, `remove-user` and `renew`
 members.py       `add-member`, `remove-member` and `replace-member`

@@ -13,7 +13,7 @@ import click
 import trio
 
 from trimaran.failures import StartupError, failures_of
-from trimaran.hooks.order import AwayError
+from trimaran.hooks.order import AwayError, SharedLogError
 from trimaran_cli.ctl.printer_keys import counted
 from trimaran_cli.deployment.certificates import CERTIFICATE_DAYS
 from trimaran_cli.deployment.changes import directory_argument, scp_target
@@ -22,9 +22,11 @@ from trimaran_cli.deployment.contents import cluster_files
 from trimaran_cli.deployment.directory import member_folders, require_empty, shell_word, write_files
 from trimaran_cli.deployment.plan import CA_FOLDER, LOG_FILE, PROFILE, Member, parse_hosts, plan_members
 from trimaran_cli.deployment.runner import Runner
-from trimaran_cli.values import PluginOption
+from trimaran_cli.deployment.seeding import Source, write_seeded
+from trimaran_cli.values import PluginOption, UserPath
 from trimaran_settings.config_file import CONFIG_DIR
 from trimaran_support.locations import expand_home
+from trimaran_tools.snapshot_file import RestoreError
 
 
 def backup_location(text: str) -> str:
@@ -60,6 +62,18 @@ def backup_location(text: str) -> str:
     show_default="DIRECTORY/backup; with --hosts, in each member's folder",
     help="Shared directory or s3://BUCKET/PREFIX for the continuous backup.",
 )
+@click.option(
+    "--from",
+    "origin",
+    type=UserPath(exists=True, path_type=Path),
+    help="Data directory or snapshot file whose keys, history and leases the cluster begins with.",
+)
+@click.option(
+    "--encryption-key-file",
+    type=UserPath(dir_okay=False, path_type=Path),
+    show_default="the one that the store was last opened with",
+    help="Key file of an encrypted --from.",
+)
 @click.option("--storage", metavar="PLUGIN", help="Storage backend. Over a shared log, it is used for a state cache.")
 @click.option("--log-storage", metavar="PLUGIN", help="Storage backend for the Raft log.")
 @click.option("--transport", metavar="PLUGIN", show_default="tls", help="Transport between the members, such as nacl.")
@@ -69,22 +83,38 @@ def backup_location(text: str) -> str:
 @click.option(
     "--plugin-option", type=PluginOption(), multiple=True, help="Any plugin's option: KIND.NAME.OPTION=VALUE."
 )
-def init(directory: Path, hosts: list[str] | None, port: int, backup_url: str | None, **plugins: Any) -> None:
+def init(
+    directory: Path,
+    hosts: list[str] | None,
+    port: int,
+    backup_url: str | None,
+    origin: Path | None,
+    encryption_key_file: Path | None,
+    **plugins: Any,
+) -> None:
     """Create a cluster with TLS, access control and continuous backup.
 
     Writes the certificates, a folder for each member, and a client profile with root's credential. DIRECTORY must be new
     or empty: nothing is ever overwritten. Nothing is written unless the plugins accept their options.
     """
+    if encryption_key_file and not origin:
+        raise click.UsageError("--encryption-key-file is for --from; to encrypt the cluster, pass --wrappers encrypted")
     members = plan_members(hosts or (), port)
     try:
         require_empty(directory)
         if not hosts:
             require_free_ports(members)
+        source = Source(origin, encryption_key_file) if origin else None
+        if source and source.keys is not None and plugins["wrappers"] is None:
+            plugins["wrappers"] = "encrypted"
         chosen = compose(backup_url or f"{CONFIG_DIR}/{'backup' if hosts else '../backup'}", **plugins)
         files = cluster_files(directory, members, chosen)
         check_files(files, members[0], is_remote=bool(hosts))
-        write_files(directory, files)
-    except (OSError, ValueError, StartupError, AwayError) as error:
+        if source:
+            write_seeded(directory, files, members, source)
+        else:
+            write_files(directory, files)
+    except (OSError, ValueError, StartupError, AwayError, RestoreError, SharedLogError) as error:
         raise click.ClickException(f"cannot create the cluster in {directory}: {error}") from error
     click.echo(
         f"Created {counted(len(members), 'member')} in {directory}, with TLS, access control and continuous backup."

@@ -9,7 +9,8 @@ from __future__ import annotations
 import os
 import shlex
 import tomllib
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
@@ -44,6 +45,13 @@ def require_empty(directory: Path) -> None:
 
 
 def write_files(directory: Path, files: Mapping[Path, str]) -> None:
+    with writing_files(directory, files):
+        pass
+
+
+@contextmanager
+def writing_files(directory: Path, files: Mapping[Path, str]) -> Iterator[None]:
+    """The files exist in the block, but the directory is complete only after it."""
     make_dirs(directory)
     try:
         (directory / CA_FOLDER).mkdir(mode=0o700)  # of several concurrent commands, only one gets past this
@@ -52,6 +60,7 @@ def write_files(directory: Path, files: Mapping[Path, str]) -> None:
     _create(directory / INCOMPLETE, "")
     for path, text in files.items():
         _create(directory / path, text)
+    yield
     (directory / INCOMPLETE).unlink()
     fsync_dir(directory)
 

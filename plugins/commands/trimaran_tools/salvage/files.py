@@ -52,8 +52,8 @@ def locked(source: Path) -> Iterator[None]:
         yield
 
 
-def copy_directory(source: Path, copy: Path, report: Report) -> None:
-    """The link to a --wal-dir becomes a folder. Raises OSError."""
+def copy_directory(source: Path, copy: Path, report: Report | None) -> None:
+    """The link to a --wal-dir becomes a folder. Raises OSError; without a `report`, also for a bad block."""
     copy.mkdir(mode=0o700)
     for name in in_use(os.listdir(source)):
         path = source / name
@@ -68,7 +68,7 @@ def copy_directory(source: Path, copy: Path, report: Report) -> None:
             copy_directory(path, copy / name, report)
 
 
-def _copy_file(source: Path, copy: Path, report: Report) -> None:
+def _copy_file(source: Path, copy: Path, report: Report | None) -> None:
     with source.open("rb", buffering=0) as reading, copy.open("xb") as writing:
         size = os.fstat(reading.fileno()).st_size
         for start in range(0, size, _CHUNK_BYTES):
@@ -76,6 +76,8 @@ def _copy_file(source: Path, copy: Path, report: Report) -> None:
             if (chunk := _read(reading.fileno(), start, end)) is not None:
                 writing.write(chunk)
                 continue
+            if report is None:
+                raise OSError(errno.EIO, os.strerror(errno.EIO), str(source))
             for at in range(start, end, _BLOCK_BYTES):
                 stop = min(end, at + _BLOCK_BYTES)
                 if (block := _read(reading.fileno(), at, stop)) is None:

@@ -1,0 +1,60 @@
+"""Reads the state of a lone member that is closed or has crashed. Opening a store may write, so this opens a copy."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from contextlib import ExitStack, closing, contextmanager
+from pathlib import Path
+from typing import Any
+
+from trimaran.disk.datadir import read_format
+from trimaran.hooks.loader import Plugins
+from trimaran.mvcc.revision import Revision
+from trimaran.node import NodeConfig
+from trimaran.runtime.storage.stores import OpenDirectory, open_directory
+from trimaran_support.temporary import temporary_folder
+from trimaran_tools.restore import ReadState
+from trimaran_tools.salvage.files import copy_directory, locked
+from trimaran_tools.salvage.report import SalvageError
+from trimaran_tools.snapshot_file import Pairs, RestoreError
+from trimaran_tools.stored_state import Replay, ReplayError, member_count
+
+
+@contextmanager
+def read_closed_store(source: Path, plugin_options: Mapping[str, Mapping[str, Any]]) -> Iterator[ReadState]:
+    """Blocks. Raises RestoreError, StorageError, PluginError, OSError."""
+    claimed = read_format(source)
+    with temporary_folder() as folder, ExitStack() as stack:
+        config = NodeConfig(
+            data_dir=folder / "data",
+            storage=claimed.get("state", "sqlite"),
+            log_storage=claimed.get("log", ""),
+            wrappers=claimed["wrappers"].split(",") if "wrappers" in claimed else (),
+            plugin_options=plugin_options,
+        )
+        try:
+            with locked(source):
+                copy_directory(source, config.data_dir, None)
+            stores = stack.enter_context(closing(open_directory(config, Plugins())))
+            _apply_log(stores, source)
+        except (SalvageError, ReplayError) as error:
+            raise RestoreError(str(error)) from error
+
+        def read() -> tuple[Pairs, Iterator[Revision]]:
+            snapshot = stack.enter_context(closing(stores.state.snapshot()))
+            return {bucket: list(snapshot.scan(bucket)) for bucket in snapshot.buckets()}, snapshot.revisions()
+
+        yield read
+
+
+def _apply_log(stores: OpenDirectory, source: Path) -> None:
+    """A lone member would commit its whole log at its next start."""
+    log, replay = stores.log.load(), Replay(stores.state)
+    last_index = log.start_index + len(log.entries)
+    if not member_count(stores.state) or not log.start_index <= replay.applied_index <= last_index:
+        raise RestoreError(f"the state or the log in {source} is incomplete: run `trimaran check` on it")
+    for entry in log.entries[replay.applied_index - log.start_index :]:
+        replay.apply(entry)
+    replay.commit()
+    if member_count(stores.state) > 1:
+        raise RestoreError(f"{source} is one member of a cluster, and may lack writes: use a snapshot of the cluster")
