@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, Literal
 
 from trimaran_schema.keywords import KEYWORDS, hint
 from trimaran_support.tables import table
@@ -26,7 +26,7 @@ class SchemaOptions:
             Defaults to 128 MiB, or 200 times the size of the value if that is more.
     """
 
-    prefixes: Mapping[str, Any] = field(default_factory=dict)
+    prefixes: Mapping[str, Path | Literal["true"] | Any] = field(default_factory=dict)
     cpu_limit_s: float = 1.0
     memory_limit_bytes: int | None = None
 

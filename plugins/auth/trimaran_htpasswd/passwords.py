@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Annotated, Final, NamedTuple
 
 import bcrypt
 
@@ -29,7 +29,7 @@ _PASSWORD_BYTES: Final = 72
 class HtpasswdOptions:
     """`file`: the path of the htpasswd file."""
 
-    file: str = ""
+    file: Annotated[str, Path] = ""
 
     def __post_init__(self) -> None:
         if not isinstance(self.file, str) or not self.file:

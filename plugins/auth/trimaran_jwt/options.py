@@ -7,7 +7,8 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import Final
+from pathlib import Path
+from typing import Annotated, Final
 
 from trimaran.api.quantities import parse_duration
 
@@ -38,10 +39,10 @@ class JwtOptions:
     """
 
     sign_method: str = "EdDSA"
-    priv_key: str = ""
-    pub_key: str = ""
+    priv_key: Annotated[str, Path] = ""
+    pub_key: Annotated[str, Path] = ""
     kid: str = ""
-    pub_keys: Mapping[str, str] = field(default_factory=dict)
+    pub_keys: Mapping[str, Annotated[str, Path]] = field(default_factory=dict)
     ttl: str | float = ""
     audience: str = ""
     leeway_s: float = 5.0

@@ -134,7 +134,7 @@ def _open(url: str, tls: ClientTls | None, ipv6_taken: set[int], file_mode: int)
     secure = tls if parts.scheme in ("https", "unixs") else None
     try:
         if parts.scheme.startswith("unix"):
-            return [_open_unix(url, expand_home(parts.netloc + parts.path), secure, file_mode)]
+            return [_open_unix(url, expand_home(url.partition(":")[2].removeprefix("//")), secure, file_mode)]
         if parts.path not in ("", "/") or parts.query or parts.username:
             raise FrontendError(f"{url}: only scheme, host and port are allowed")
         return _open_tcp(parts.scheme, parts.hostname or "", PORT_DEFAULT if port is None else port, secure, ipv6_taken)

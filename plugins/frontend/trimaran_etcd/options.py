@@ -5,7 +5,8 @@ from __future__ import annotations
 import re
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field, fields, replace
-from typing import Any, Final
+from pathlib import Path
+from typing import Annotated, Any, Final
 
 from trimaran.hooks.option_types import checked
 from trimaran_etcd.client_tls import TlsRules
@@ -90,7 +91,7 @@ class EtcdOptions:
     #: --enable-distributed-tracing and its related flags; also a table.
     tracing: TracingOptions = field(default_factory=TracingOptions)
     #: --client-crl-file: a list of revoked client certificates (PEM or DER).
-    client_crl_file: str = ""
+    client_crl_file: Annotated[str, Path] = ""
     #: --client-cert-allowed-hostname: a client's certificate must have one of these names.
     client_cert_allowed_hostname: Sequence[str] = ()
     #: --client-cert-allowed-cn: a client's certificate must have one of these common names.

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from pathlib import Path
-from typing import BinaryIO
+from typing import Annotated, BinaryIO
 
 from trimaran.hooks.order import SharedLog
 from trimaran.hooks.spec import hookimpl
@@ -25,7 +25,7 @@ __all__ = ["EncryptedOptions", "Encryption", "Keyring", "trimaran_wrapper"]
 class EncryptedOptions:
     """`key_file` is created by `trimaran encryption add-key`."""
 
-    key_file: str
+    key_file: Annotated[str, Path]
 
 
 class Encryption(Wrapper):

@@ -59,6 +59,12 @@ def _selected_plugin(config: NodeConfig, plugins: Plugins, table: str) -> Any:
     return next((each for each in selected_plugins(config, plugins, kind) if getattr(each, "name", each) == name), None)
 
 
+def selected_declaration(config: NodeConfig, plugins: Plugins, table: str) -> Any:
+    """The plugin that gets this table, loaded; None if there is none. Raises PluginError."""
+    plugin = _selected_plugin(config, plugins, table)
+    return plugins.load(_KINDS[table.partition(".")[0]], plugin) if isinstance(plugin, str) else plugin
+
+
 def check_options(config: NodeConfig, plugins: Plugins) -> OptionsReport:
     """Find the problems with plugins' options and certificate settings that opening a node does not report.
 
@@ -66,13 +72,11 @@ def check_options(config: NodeConfig, plugins: Plugins) -> OptionsReport:
     """
     report = OptionsReport(ignored_certificates(config), [])
     for table, options in config.plugin_options.items():
-        kind = table.partition(".")[0]
-        plugin = _selected_plugin(config, plugins, table)
-        if plugin is None:
+        if _selected_plugin(config, plugins, table) is None:
             _report_unused(config, table, report)
         elif not is_required_at_start(table):
             try:
-                make_options(plugins.load(_KINDS[kind], plugin) if isinstance(plugin, str) else plugin, options)
+                make_options(selected_declaration(config, plugins, table), options)
             except PluginError as error:
                 report.invalid.append(str(error))
     _check_certificate_rules(config)

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import os
 import re
+from pathlib import PurePath
 from typing import Final
 
 _QUOTES: Final = "\"'`\u2018\u2019\u201c\u201d\u201e\u00ab\u00bb"
@@ -58,3 +59,11 @@ def expand_home(path: str | os.PathLike[str]) -> str:
     """Expand a leading `~` or `~user`, unless the path exists as written: releases before 0.5 took it literally."""
     text = os.fspath(path)
     return os.path.expanduser(text) if text.startswith("~") and not os.path.lexists(text) else text
+
+
+def joined(directory: str, path: str) -> str:
+    """A leading `..` is applied to `directory`, which then need not exist. Links stay: a renewal may replace them."""
+    parts = PurePath(path).parts
+    while parts[:1] == ("..",) and os.path.isabs(directory):
+        directory, parts = os.path.dirname(directory), parts[1:]
+    return os.path.join(directory, *parts)

@@ -29,7 +29,7 @@ from trimaran_support.connecting import connect_any
 from trimaran_support.dial_errors import DialFailed
 from trimaran_support.framing import HttpRequestServed
 from trimaran_support.keepalive import enable_keepalive
-from trimaran_support.locations import expand_home
+from trimaran_support.locations import expand_home, joined
 from trimaran_support.resolver import Resolver
 from trimaran_support.socket_paths import socket_address
 
@@ -85,11 +85,19 @@ class SocketTransport:
 
     `dialed` and `accepted` may raise LinkError, OSError and trio's stream errors. This class limits their time.
 
-    `before_host` is inserted between scheme and host in `urls`, such as "KEY@".
+    `before_host` is inserted between scheme and host in `urls`, such as "KEY@". The relative path of a Unix socket
+    starts at `directory`, by default the working directory.
     """
 
     def __init__(
-        self, options: TransportOptions, scheme: str, *, dialed: Dialed, accepted: Accepted, before_host: str = ""
+        self,
+        options: TransportOptions,
+        scheme: str,
+        *,
+        dialed: Dialed,
+        accepted: Accepted,
+        before_host: str = "",
+        directory: str = "",
     ) -> None:
         self._options = options
         self._resolver = Resolver(options.handshake_s)
@@ -99,9 +107,9 @@ class SocketTransport:
         self._refusals = _Refusals(options.log)
         self._sockets: list[socket.socket] = []
         self._files: list[str] = []
-        self._directory = ""
+        self._directory = directory
         with contextlib.suppress(FileNotFoundError):  # it was deleted
-            self._directory = os.getcwd()
+            self._directory = os.path.abspath(directory)
         urls: list[str] = []
         self.urls: Sequence[str] = urls
         try:
@@ -130,7 +138,7 @@ class SocketTransport:
 
     def _path_of(self, url: str) -> str:
         """An embedding program may change its working directory."""
-        return os.path.join(self._directory, path_of(url))
+        return joined(self._directory, path_of(url))
 
     def _bind_file(self, url: str) -> None:
         path = self._path_of(url)

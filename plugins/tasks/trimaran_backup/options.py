@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Final
+from pathlib import Path
+from typing import Annotated, Final
 
 _INTERVAL_MIN_S: Final = 0.1
 
@@ -15,11 +16,11 @@ class BackupOptions:
     With `restore`, a lone member whose directory is empty first restores the archive.
     """
 
-    url: str
+    url: Annotated[str, Path]
     interval_s: float = 10.0
     retention_s: float = 7 * 86400.0
     snapshot_interval_s: float = 86400.0
-    key_file: str = ""
+    key_file: Annotated[str, Path] = ""
     restore: bool = False
 
     def __post_init__(self) -> None:

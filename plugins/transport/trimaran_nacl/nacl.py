@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Annotated
 
 import trio
 
@@ -31,7 +32,7 @@ _READ_BYTES = 2048
 class NaclOptions:
     """`key_file`: the file of this member's secret key; DATA_DIR/nacl.key if empty."""
 
-    key_file: str = ""
+    key_file: Annotated[str, Path] = ""
 
 
 def open_nacl(options: TransportOptions) -> Transport:

@@ -11,11 +11,16 @@ from __future__ import annotations
 import pluggy
 
 from trimaran.hooks.transport import TransportPlugin
-from trimaran_tcp.tcp import open_tcp
+from trimaran_tcp.tcp import TcpOptions, open_tcp
 
 _hookimpl = pluggy.HookimplMarker("trimaran")
 
 
 @_hookimpl
 def trimaran_transport() -> TransportPlugin:
-    return TransportPlugin(name="tcp", summary="plain TCP between members: for trusted networks only", open=open_tcp)
+    return TransportPlugin(
+        name="tcp",
+        summary="plain TCP between members: for trusted networks only",
+        open=open_tcp,
+        options_type=TcpOptions,
+    )

@@ -2,11 +2,26 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Annotated
+
 import trio
 
 from trimaran.hooks.transport import Link, Transport, TransportOptions
 from trimaran_support.framing import StreamLink
 from trimaran_support.sockets import SocketTransport
+
+
+@dataclass(frozen=True, slots=True)
+class TcpOptions:
+    """Links over TCP or Unix sockets.
+
+    Attributes:
+        directory: where a relative path in a `unix://` peer URL starts. Defaults to the working directory.
+    """
+
+    directory: Annotated[str, Path] = ""
 
 
 def open_tcp(options: TransportOptions) -> Transport:
@@ -20,4 +35,5 @@ def open_tcp(options: TransportOptions) -> Transport:
         await link.welcome(options.page)
         return link
 
-    return SocketTransport(options, "tcp", dialed=dialed, accepted=accepted)
+    directory = options.options.directory if isinstance(options.options, TcpOptions) else ""
+    return SocketTransport(options, "tcp", dialed=dialed, accepted=accepted, directory=directory)

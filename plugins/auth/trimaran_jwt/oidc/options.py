@@ -7,7 +7,8 @@ a user).
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Final
+from pathlib import Path
+from typing import Annotated, Final
 from urllib.parse import urlsplit
 
 from trimaran_jwt.options import METHODS, seconds
@@ -43,10 +44,10 @@ class OidcOptions:
     user_claim: str = "sub"
     sign_method: str = "RS256"
     stale_after: str = "1h"
-    ca_file: str = ""
+    ca_file: Annotated[str, Path] = ""
     groups_claim: str = "groups"
     groups_prefix: str = ""
-    token_file: str = ""
+    token_file: Annotated[str, Path] = ""
 
     def __post_init__(self) -> None:
         for option in ("issuer", "audience", "ca_file", "groups_claim", "groups_prefix", "user_claim", "token_file"):

@@ -33,6 +33,7 @@ from trimaran_client.system import SYSTEM
 from trimaran_settings.keywords import Resolved, resolve, unitless_retention
 from trimaran_settings.model import LOG_LEVELS
 from trimaran_settings.model import NodeSettings as NodeSettings
+from trimaran_settings.paths import absolute_options
 from trimaran_settings.record import write_record
 from trimaran_settings.selection import check_options
 from trimaran_support.draining import drain_all
@@ -126,6 +127,7 @@ async def run_node(
     config = replace(config, data_dir=config.data_dir.absolute())  # the program may change its working directory
     config = replace(
         config,
+        plugin_options=absolute_options(config.plugin_options, config, plugins),
         is_embedded=True,
         has_earlier_clients=config.has_earlier_clients or has_visitors(config.data_dir),
         closed_second=_closed_second(config.data_dir),

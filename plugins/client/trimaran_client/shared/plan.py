@@ -52,13 +52,14 @@ def make_plan(location: str | os.PathLike[str] | None, keywords: Mapping[str, An
     if keywords.keys() == {"data_dir"}:
         return Plan(Path(os.path.realpath(expand_home(keywords["data_dir"]))), Terms(trimaran.__version__, {}))
     # Only now, because they load the interfaces of all plugins.
-    from trimaran_client.shared.settings import comparable, pickled, with_absolute_paths
+    from trimaran_client.shared.settings import comparable, pickled
     from trimaran_settings.keywords import resolve, without_file
+    from trimaran_settings.paths import with_absolute_paths
 
     resolved, given = resolve(keywords), without_file(keywords)
     if "data_dir" not in keywords:
         _check_relative(Path(expand_home(keywords["config_file"])), resolved.config.data_dir)
-    settings = pickled((with_absolute_paths(given), resolved.ignored, resolved.doubtful))
+    settings = pickled((with_absolute_paths(given, resolved.config), resolved.ignored, resolved.doubtful))
     logging = {name: repr(resolved.values[name]) for name in LOG_SETTINGS if name in given}
     terms = Terms(trimaran.__version__, comparable(given, resolved.config.plugin_options) | logging)
     return Plan(Path(os.path.realpath(resolved.config.data_dir)), terms, tuple(given), settings)

@@ -7,9 +7,7 @@ import hashlib
 import io
 import os
 import pickle
-import re
 from collections.abc import Iterator, Mapping, Set
-from pathlib import Path
 from types import BuiltinFunctionType, FunctionType
 from typing import Any, Final
 
@@ -20,7 +18,6 @@ from trimaran_settings.build import complete
 from trimaran_settings.model import BACKUP, SETTINGS
 from trimaran_settings.plugin_options import PluginOptions, is_path_option
 from trimaran_settings.targets import Option
-from trimaran_support.locations import expand_home, path_mistake
 
 #: These may differ: containers mount the directory at different paths, the initial cluster changes in a file when
 #: members are added, and the log does not affect clients. The options of plugins are compared after they are merged.
@@ -29,13 +26,6 @@ _NOT_COMPARED: Final = frozenset(
     | {"plugin_options", "plugin_option", "order_option"}
     | {name for name, setting in SETTINGS.items() if isinstance(setting.target, Option)}
 )
-#: The options whose paths may not exist yet.
-_OUTPUT_OPTIONS: Final = ((BACKUP, "url"), ("observer.audit", "file"))
-#: The settings that hold the options of plugins, some as NAME=VALUE.
-_WITH_OPTIONS: Final = ("auth_token", "plugin_option", "order_option", "plugin_options")
-_LISTEN_URLS: Final = ("listen_client_urls", "listen_client_http_urls", "listen_metrics_urls")
-_NEEDS_QUOTING: Final = re.compile(r"[^\w./-]")
-_STREAMS: Final = ("default", "stderr", "stdout", "systemd/journal")
 
 
 def comparable(given: Mapping[str, Any], plugin_options: PluginOptions) -> dict[str, str]:
@@ -87,63 +77,6 @@ def _text(value: Any, within: tuple[int, ...] = ()) -> str:
         return f"[{','.join(_text(item, within) for item in value)}]"
     reduce = copyreg.dispatch_table.get(type(value))
     return _text(reduce(value) if reduce else value.__reduce_ex__(pickle.DEFAULT_PROTOCOL), within)
-
-
-def with_absolute_paths(given: Mapping[str, Any]) -> dict[str, Any]:
-    """The working directory may be gone when a later host starts, as that of an application's old release is."""
-    values, found = complete(given), dict(given)
-    for name in given.keys() & SETTINGS.keys():
-        if values[name] and (name == "backup_url" or SETTINGS[name].syntax in (syntax.FILE, syntax.DIRECTORY)):
-            found[name] = _absolute(values[name])
-    for name in given.keys() & _LISTEN_URLS:
-        if values[name]:
-            found[name] = tuple(map(_absolute_socket, values[name]))
-    if outputs := values["log_outputs"]:
-        names = map(str.strip, outputs.split(","))
-        found["log_outputs"] = ",".join(each if each in _STREAMS else _absolute(each) for each in names)
-    found["plugin_options"] = {
-        table: {name: _absolute_option(table, name, value) for name, value in options.items()}
-        for table, options in given["plugin_options"].items()
-    }
-    return found | {name: _with_absolute_files(found[name]) for name in _WITH_OPTIONS if name in found}
-
-
-def _with_absolute_files(value: Any) -> Any:
-    """Only a path that begins with `../` outlasts the working directory. If it exists, it is a path under any name."""
-    if type(value) is dict:
-        return {name: _with_absolute_files(each) for name, each in value.items()}
-    if type(value) in (list, tuple):
-        return type(value)(map(_with_absolute_files, value))
-    return re.sub(r"(?<![^=])\.\./[^,&\s]+", _absolute_match, value) if type(value) is str else value
-
-
-def _absolute_match(match: re.Match[str]) -> str:
-    path = _absolute(match[0]) if os.path.exists(match[0]) else match[0]
-    needs_quoting = match[0] != match.string and _NEEDS_QUOTING.search(path)
-    return match[0] if needs_quoting else path
-
-
-def _absolute_socket(url: str) -> str:
-    scheme, _, path = url.partition("://")
-    is_movable = scheme in ("unix", "unixs") and path.startswith("../") and not _NEEDS_QUOTING.search(_absolute(path))
-    return f"{scheme}://{_absolute(path)}" if is_movable else url
-
-
-def _absolute_option(table: str, name: str, value: Any) -> Any:
-    """A plugin's `path` may mean something other than a file in the working directory."""
-    is_path = (table, name) in _OUTPUT_OPTIONS or (is_path_option(name, value) and os.path.isfile(value))
-    return type(value)(_absolute(value)) if is_path and value and isinstance(value, str | Path) else value
-
-
-def _absolute(location: str | Path) -> str:
-    """A URL or a typing error is left for the host. Links are not resolved, because a renewal may replace them."""
-    text = expand_home(location)
-    if path_mistake(text) or os.path.isabs(text):
-        return text
-    folder, parts = Path.cwd(), Path(text).parts
-    while parts[:1] == ("..",):
-        folder, parts = folder.parent, parts[1:]
-    return str(folder.joinpath(*parts))
 
 
 class _Pickler(pickle.Pickler):

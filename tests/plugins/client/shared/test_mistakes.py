@@ -67,6 +67,8 @@ def test_next_host_finds_relative_paths_after_the_working_directory_is_deleted(t
     ],
 )
 def test_next_host_finds_a_file_that_is_named_inside_a_setting(tmp_path, monkeypatch, settings):
+    (tmp_path := tmp_path / "a, b#?").mkdir()
+    settings = {**settings, "listen_client_urls": "unix://../client", "initial_cluster": "default=unix://../peer"}
     (tmp_path / "secret").write_text("s" * 64)
     (release := tmp_path / "release").mkdir()
     monkeypatch.chdir(release)
@@ -75,6 +77,8 @@ def test_next_host_finds_a_file_that_is_named_inside_a_setting(tmp_path, monkeyp
         release.rmdir()
         replace_host(tmp_path / "data")
         store.put("k", b"v")
+        assert (tmp_path / "client").is_socket()
+        assert (tmp_path / "peer").is_socket()
 
 
 def test_mistyped_backup_url_does_not_become_a_path(tmp_path, monkeypatch):

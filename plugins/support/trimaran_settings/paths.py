@@ -1,0 +1,122 @@
+"""Makes the paths in settings absolute, because the working directory may change or be deleted while they are needed.
+
+Only a declaration makes a value a path: a setting's syntax, or `Path` in the type of a plugin's option.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import fields, replace
+from functools import partial, reduce
+from pathlib import Path
+from typing import Any, Final, get_args, get_type_hints
+
+from trimaran.hooks.loader import PluginError, Plugins
+from trimaran.node import NodeConfig
+from trimaran_settings import syntax
+from trimaran_settings.build import complete
+from trimaran_settings.model import SETTINGS
+from trimaran_settings.plugin_options import PluginOptions, overlaid, with_option, with_option_flags
+from trimaran_settings.selection import selected_declaration
+from trimaran_support.locations import expand_home, joined, path_mistake
+
+#: Settings, and options of frontends.
+_LISTEN_URLS: Final = ("listen_client_urls", "listen_client_http_urls", "listen_metrics_urls", "listen_urls")
+_STREAMS: Final = ("default", "stderr", "stdout", "systemd/journal")
+
+
+def with_absolute_paths(given: Mapping[str, Any], config: NodeConfig) -> dict[str, Any]:
+    """`given` are the keywords that `config` was made from, with `plugin_options` and without a file."""
+    values, found = complete(given), dict(given)
+    for name in filter(values.get, given):
+        if name == "backup_url" or SETTINGS[name].syntax in (syntax.FILE, syntax.DIRECTORY):
+            found[name] = _absolute(values[name])
+        elif name in _LISTEN_URLS:
+            found[name] = _sockets(values[name])
+    for name in given.keys() & {"client_tls", "peer_tls"}:
+        files = [each.name for each in fields(given[name]) if each.name.endswith("_file")]
+        found[name] = replace(given[name], **{file: _absolute(getattr(given[name], file)) for file in files})
+    if outputs := values["log_outputs"]:
+        names = map(str.strip, outputs.split(","))
+        found["log_outputs"] = ",".join(each if each in _STREAMS else _absolute(each) for each in names)
+    return found | _option_settings(given["plugin_options"], values, config)
+
+
+def _option_settings(tables: PluginOptions, values: Mapping[str, Any], config: NodeConfig) -> dict[str, Any]:
+    absolute = partial(absolute_options, config=config, plugins=Plugins())
+
+    def option(path: str, value: Any) -> Any:
+        table: Any = next(iter(absolute(with_option_flags({}, [(path, value)])).values()))
+        return reduce(lambda inner, key: inner[key], path.split(".")[2:], table)
+
+    found: dict[str, Any] = {}
+    if values["plugin_option"]:
+        found["plugin_option"] = [(path, option(path, value)) for path, value in values["plugin_option"]]
+    if values["order_option"]:
+        order = f"order.{getattr(config.order, 'name', config.order)}"
+        found["order_option"] = absolute({order: dict(values["order_option"])})[order]
+    if isinstance(values["auth_token"], str) and "," in values["auth_token"]:
+        plugin, *parts = values["auth_token"].split(",")
+        for part in list(parts):  # a path moves to the table, where it may contain a comma
+            name, _, value = part.partition("=")
+            if (path := absolute({f"auth.{plugin}": {name: value}})[f"auth.{plugin}"][name]) != value:
+                tables = with_option(tables, f"auth.{plugin}.{name.replace('-', '_')}", path)
+                parts.remove(part)
+        found["auth_token"] = ",".join([plugin, *parts])
+    peers = (*config.listen_peer_urls, *(url for urls in config.initial_peer_urls().values() for url in urls))
+    if _sockets(peers) != peers:  # they must stay as written, because they determine the members' IDs
+        tables = overlaid({"transport.tcp": {"directory": os.getcwd()}}, tables)
+    return found | {"plugin_options": absolute(tables)}
+
+
+def absolute_options(tables: PluginOptions, config: NodeConfig, plugins: Plugins) -> PluginOptions:
+    """Imports only the plugins that have an option which could be a relative path."""
+
+    def absolute(table: str, name: str, value: Any) -> Any:
+        if table.startswith("frontend.") and name in _LISTEN_URLS:
+            return _sockets(value)
+        # Opening the plugin reports its errors. A type may be imported only for type checkers.
+        with suppress(PluginError, NameError, FileNotFoundError):
+            plugin = _paths(value, []) != value and selected_declaration(config, plugins, table)
+            if options_type := getattr(plugin, "options_type", None):
+                declared = _leaves(get_type_hints(options_type, include_extras=True).get(name))
+                return _paths(value, declared) if Path in declared else value
+        return value
+
+    return {
+        table: {name: absolute(table, str(name).replace("-", "_"), value) for name, value in options.items()}
+        for table, options in tables.items()
+    }
+
+
+def _leaves(hint: Any) -> list[Any]:
+    """The types and literal values of which a type is made."""
+    return [leaf for part in get_args(hint) for leaf in _leaves(part)] or [hint]
+
+
+def _paths(value: Any, literals: list[Any]) -> Any:
+    """One path, or a list or a table of them."""
+
+    def path(each: Any) -> Any:
+        if isinstance(each, Path):
+            return Path(_absolute(each))
+        return _absolute(each) if isinstance(each, str) and each not in literals else each
+
+    if isinstance(value, Mapping):
+        return {name: path(each) for name, each in value.items()}
+    return type(value)(map(path, value)) if type(value) in (list, tuple) else path(value)
+
+
+def _sockets(urls: Any) -> Any:
+    if isinstance(urls, list | tuple):
+        return type(urls)(map(_sockets, urls))
+    scheme, _, path = str(urls).partition("://")
+    return f"{scheme}://{_absolute(path)}" if scheme in ("unix", "unixs") else urls
+
+
+def _absolute(location: str | Path) -> str:
+    """A URL or a typing error is left for its reader."""
+    text = expand_home(location)
+    return text if path_mistake(text) or os.path.isabs(text) else joined(os.getcwd(), text)
