@@ -43,6 +43,9 @@ GROUPS: Final = {
             "Check the cluster and list its problems, worst first, each with the evidence and the next step.",
             "trimaran_cli.ctl.doctor:doctor",
         ),
+        Command(
+            "console", "Serve the web console for the store in DATA_DIR, until Ctrl-C.", "trimaran_cli.console:console"
+        ),
         Command("top", "Show which clients, keys and plugins keep the cluster busy.", "trimaran_cli.ctl.top:top"),
         Command(
             "list",

@@ -44,6 +44,11 @@ def read_only_methods(methods: Mapping[str, Method]) -> Mapping[str, Method]:
     return {path: _reading(path, method) for path, method in methods.items()}
 
 
+def is_read(path: str, message: bytes) -> bool:
+    """Whether a read-only console may make this call of a built-in RPC."""
+    return path in READS or (path == ALARM and _lists_alarms(message))
+
+
 def _reading(path: str, method: Method) -> Method:
     if path in READS or method.read_only:
         return method
@@ -52,7 +57,7 @@ def _reading(path: str, method: Method) -> Method:
 
 def _start(method: Method, call: Call, message: bytes = b"") -> Refused | None:
     """Allows Alarm requests that list alarms. The member records the denials, if it has observers."""
-    if method.path == ALARM and _lists_alarms(message):
+    if is_read(method.path, message):
         method.start(call, message)
         return None
     if method.deny is None:

@@ -3,6 +3,10 @@
 // The token is only kept in this variable. A browser would send a cookie automatically, and would write web storage to disk
 // with its session. So a reloaded page must log in again.
 
+const secret = new URLSearchParams(location.search).get("token");
+/** `trimaran console` requires the secret from the address that it has printed. */
+export const COMMAND_HEADERS = secret ? { "trimaran-console-token": secret } : {};
+
 let token = "";
 /** Called when the member does not accept the token, or requires one. */
 let onLoggedOut = () => {};
@@ -103,7 +107,7 @@ export async function* stream(path, requests, signal) {
 }
 
 async function post(path, body, signal, metadata) {
-  const headers = { "content-type": "application/json" };
+  const headers = { "content-type": "application/json", ...COMMAND_HEADERS };
   if (token) headers.authorization = token;
   for (const [name, value] of Object.entries(metadata)) headers[`grpc-metadata-${name}`] = value;
   try {

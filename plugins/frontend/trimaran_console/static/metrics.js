@@ -1,6 +1,6 @@
 // Metrics: reads this member's /metrics, and computes changes between two readings.
 
-import { ApiError } from "./api.js";
+import { ApiError, COMMAND_HEADERS } from "./api.js";
 import { Unavailable, report } from "./diagnostics.js";
 
 const LINE = /^(\w+)(?:\{(.*)\})? (\S+)$/;
@@ -9,7 +9,9 @@ const LINE = /^(\w+)(?:\{(.*)\})? (\S+)$/;
 export async function readMetrics(signal) {
   let response;
   try {
-    response = await fetch("/metrics", { signal, cache: "no-store", credentials: "same-origin", redirect: "error" });
+    response = await fetch("/metrics", {
+      headers: COMMAND_HEADERS, signal, cache: "no-store", credentials: "same-origin", redirect: "error",
+    });
   } catch (error) {
     if (error.name === "AbortError") throw error;
     throw new ApiError(0, "this member is not responding");

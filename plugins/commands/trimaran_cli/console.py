@@ -1,0 +1,206 @@
+"""`trimaran console`: serves the web console from this process, and forwards its calls to a store's directory.
+
+Invariant: nothing but the console's own files is served without the token. The page sends it in a header, because a
+browser would also send a cookie to other users' ports on this machine.
+"""
+
+from __future__ import annotations
+
+import os
+import secrets
+from collections.abc import Sequence
+from contextlib import closing, suppress
+from functools import partial
+from typing import Final
+
+import anyio
+import click
+import h11
+import trio
+from google.protobuf.message import Message
+
+from trimaran.api import messages as pb
+from trimaran.api.errors import ApiError, StatusCode, StatusError
+from trimaran.api.services import RPCS
+from trimaran_cli.ctl.exits import Failed, bad_args
+from trimaran_cli.ctl.flags import Settings, command
+from trimaran_cli.ctl.session import members_of, run, until_signal
+from trimaran_client.remote.backend import RemoteBackend
+from trimaran_client.remote.connecting import RemoteClient
+from trimaran_client.remote.endpoint import DIRECTORY_SOCKET
+from trimaran_console.files import FIELDS, PREFIX, read_pages
+from trimaran_console.read_only import is_read
+from trimaran_etcd.gateway.mapping import Form, MappingError, form_of, parse
+from trimaran_etcd.gateway.routes import METRICS, SERVICES_PREFIX, paths
+from trimaran_etcd.gateway.statuses import error_body, http_status, stream_error
+from trimaran_support.locations import expand_home
+from trimaran_support.socket_paths import socket_address
+
+_LOOPBACK: Final = "127.0.0.1"
+_REQUEST_S: Final = 60.0
+_BODY_BYTES_MAX: Final = 64 << 20
+_WATCH: Final = "/etcdserverpb.Watch/Watch"
+_REPORTS: Final = ("/trimaran.Console/Health", "/trimaran.Console/Trends")
+#: {URL path: path of the RPC}
+_ROUTES: Final = {**paths(), **{SERVICES_PREFIX + path: path for path in _REPORTS}}
+
+
+@command("console", words="DATA_DIR")
+@click.option("--port", type=click.IntRange(0, 65535), default=0, show_default="a free one", help="Port on 127.0.0.1.")
+@click.option("--write", is_flag=True, help="Allow changes.")
+def console(settings: Settings, words: tuple[str, ...], port: int, write: bool) -> None:
+    """Serve the web console for the store in DATA_DIR, until Ctrl-C.
+
+    It prints an address with a secret token. Anyone on this machine who knows it has this command's access to the store.
+    """
+    if len(words) != 1 or not os.path.isdir(directory := os.path.abspath(expand_home(words[0]))):
+        bad_args("console expects the directory of a store, such as ./data")
+
+    async def serve(client: RemoteClient) -> None:
+        await members_of(client)  # so that a store that cannot be used is reported here
+        try:
+            listeners = await trio.open_tcp_listeners(port, host=_LOOPBACK)
+        except OSError as error:
+            raise Failed(f"cannot listen on port {port}: {error}", next_step="choose another --port") from error
+        site = _Site(client, directory, listeners[0].socket.getsockname()[1], write=write)
+        click.echo(f"Open {site.url}\nKeep this address private. Stop with Ctrl-C.")
+        await trio.serve_listeners(site.serve, listeners)
+
+    run(settings.at(directory), lambda client: until_signal(partial(serve, client)))
+
+
+class _Exchange:
+    """A connection with one request."""
+
+    def __init__(self, stream: trio.SocketStream) -> None:
+        self.stream = stream
+        self._http = h11.Connection(h11.SERVER)
+
+    async def receive(self) -> object:
+        with trio.fail_after(_REQUEST_S):
+            while (event := self._http.next_event()) is h11.NEED_DATA:
+                self._http.receive_data(await self.stream.receive_some())
+        return event
+
+    async def body(self) -> bytes:
+        body = bytearray()
+        while isinstance(event := await self.receive(), h11.Data):
+            body += event.data
+            if len(body) > _BODY_BYTES_MAX:
+                raise StatusError(StatusCode.INVALID_ARGUMENT, "the request is too large")
+        return bytes(body)
+
+    async def send(self, data: bytes, content_type: str = "application/json", status: int = 200) -> None:
+        """A part of the response."""
+        if self._http.our_state is h11.SEND_RESPONSE:
+            headers = [("content-type", content_type), ("connection", "close"), *FIELDS]
+            await self._send(h11.Response(status_code=status, headers=headers))
+        await self._send(h11.Data(data))
+
+    async def fail(self, code: int, text: str) -> None:
+        encode = error_body if self._http.our_state is h11.SEND_RESPONSE else stream_error
+        await self.send(encode(code, text), status=http_status(code))
+
+    async def finish(self) -> None:
+        await self._send(h11.EndOfMessage())
+        while self._http.their_state is h11.SEND_BODY:  # closing with unread data would reset the connection
+            await self.receive()
+
+    async def _send(self, event: h11.Event) -> None:
+        await self.stream.send_all(self._http.send(event) or b"")
+
+
+class _Site:
+    def __init__(self, client: RemoteClient, directory: str, port: int, *, write: bool) -> None:
+        assert isinstance(client.backend, RemoteBackend)
+        self._backend = client.backend
+        self._socket = os.path.join(directory, DIRECTORY_SOCKET)
+        self._write = write
+        self._pages = read_pages(write)
+        self._hosts = [f"{host}:{port}".removesuffix(":80").encode() for host in (_LOOPBACK, "localhost")]
+        self._token = secrets.token_urlsafe(32)
+        self.url = f"http://{_LOOPBACK}:{port}{PREFIX}?token={self._token}"
+
+    async def serve(self, stream: trio.SocketStream) -> None:
+        exchange = _Exchange(stream)
+        with suppress(h11.ProtocolError, trio.BrokenResourceError, trio.TooSlowError, OSError):
+            if isinstance(request := await exchange.receive(), h11.Request):
+                try:
+                    await self._respond(request, exchange)
+                except ApiError as error:
+                    await exchange.fail(error.code, error.text)
+                except MappingError as error:
+                    await exchange.fail(StatusCode.INVALID_ARGUMENT, str(error))
+                await exchange.finish()
+
+    async def _respond(self, request: h11.Request, exchange: _Exchange) -> None:
+        headers, path = dict(request.headers), request.target.decode("latin-1").partition("?")[0]
+        host = headers.get(b"host", b"")
+        if host not in self._hosts or headers.get(b"origin") not in (None, b"http://" + host):
+            raise StatusError(StatusCode.PERMISSION_DENIED, "the request is from or for another site")
+        if page := self._pages.get(path):
+            await exchange.send(page.body, page.content_type)
+        elif path != METRICS and path not in _ROUTES:
+            raise StatusError(StatusCode.NOT_FOUND, "Not Found")
+        elif not secrets.compare_digest(headers.get(b"trimaran-console-token", b""), self._token.encode()):
+            raise StatusError(StatusCode.PERMISSION_DENIED, "open the address that `trimaran console` has printed")
+        elif path == METRICS:
+            await exchange.send(await self._metrics(), "text/plain")
+        else:
+            await self._call(_ROUTES[path], headers.get(b"grpc-metadata-trimaran-member", b""), exchange)
+
+    async def _metrics(self) -> bytes:
+        with socket_address(self._socket) as address:
+            stream = await trio.open_unix_socket(address)
+        async with stream:
+            await stream.send_all(f"GET {METRICS} HTTP/1.0\r\nHost: localhost\r\n\r\n".encode())
+            return b"".join([part async for part in stream]).partition(b"\r\n\r\n")[2]
+
+    async def _call(self, path: str, member: bytes, exchange: _Exchange) -> None:
+        request, response = map(form_of, _message_types(path))
+        body = await exchange.body()
+        if path == _WATCH:
+            messages = [request.read(parse(line)).SerializeToString() for line in body.splitlines()]
+            await self._watch(messages, response, exchange)
+            return
+        message = request.read(parse(body)).SerializeToString()
+        if path.endswith("/Authenticate"):
+            raise StatusError(StatusCode.PERMISSION_DENIED, "to log in, pass --user to `trimaran console`")
+        if not (self._write or path in _REPORTS or is_read(path, message)):
+            raise StatusError(StatusCode.PERMISSION_DENIED, "to make changes, pass --write to `trimaran console`")
+        data = await (self._ask(member, path, message) if member.isdigit() else self._backend.call(path, message))
+        await exchange.send(response.encode(data).encode())
+
+    async def _ask(self, member: bytes, path: str, message: bytes) -> bytes:
+        """The store forwards the call to that member."""
+        metadata = (("trimaran-member", member.decode()),)
+        _, stream = await self._backend.caller.open(path, require_leader=False, metadata=metadata)
+        with closing(stream):
+            await stream.send(message)
+            stream.half_close()
+            return await stream.receive()
+
+    async def _watch(self, messages: Sequence[bytes], response: Form, exchange: _Exchange) -> None:
+        _, stream = await self._backend.caller.open(_WATCH, require_leader=False)
+
+        async def forward() -> None:
+            with suppress(anyio.EndOfStream, trio.BrokenResourceError, h11.ProtocolError):
+                try:
+                    for message in messages:
+                        await stream.send(message)
+                    while True:
+                        await exchange.send(b'{"result":%s}\n' % response.encode(await stream.receive()).encode())
+                except ApiError as error:
+                    await exchange.fail(error.code, error.text)
+            nursery.cancel_scope.cancel()
+
+        with closing(stream):
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(forward)
+                with suppress(trio.BrokenResourceError):
+                    await exchange.stream.receive_some()  # until the browser closes the connection
+                nursery.cancel_scope.cancel()
+
+
+def _message_types(path: str) -> tuple[type[Message], type[Message]]:
+    return (pb.DescribeRequest, pb.MemberDescription) if path in _REPORTS else (RPCS[path].request, RPCS[path].response)
