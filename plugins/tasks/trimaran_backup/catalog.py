@@ -14,13 +14,16 @@ from trimaran_backup.clocks import Doubt, candidates, find_doubts, merged
 from trimaran_backup.destination import Destination, listing
 from trimaran_backup.errors import ArchiveError, MixedHistoriesError
 from trimaran_backup.files import read_head
-from trimaran_backup.names import HEAD, ArchiveFile, FileKind, Timeline
+from trimaran_backup.names import AGES, HEAD, ArchiveFile, FileKind, Timeline
 from trimaran_backup.ranges import Plan, find_ranges
 from trimaran_backup.ranges import Target as Target
 from trimaran_support.journal import Point
 
 #: Returns the Unix time.
 Clock = Callable[[], float]
+
+#: A timeline that has had no snapshot for longer than this was failing, not starting.
+_FIRST_SNAPSHOT_S = 600
 
 
 class Finding(NamedTuple):
@@ -218,11 +221,11 @@ def only_catalog(destination: Destination, clock: Clock | None = None) -> Catalo
     return found[0]
 
 
-def latest_catalog(destination: Destination) -> Catalog | None:
+def latest_catalog(destination: Destination, warn: Callable[[str], None]) -> Catalog | None:
     """The newest timeline with data; None if nothing was archived. Blocks. Raises ArchiveError.
 
-    A member that is killed just after its start leaves a timeline without a snapshot. That is skipped, unless it has
-    reached another revision than it began with.
+    A member that is killed just after its start leaves a timeline without a snapshot. That is skipped: like the writes
+    after the last upload, its writes could never be restored.
     """
     names = listing(destination)
     folders = [destination] * bool(_parsed(names)) + [destination.folder(str(each)) for each in timelines(names)]
@@ -235,7 +238,15 @@ def latest_catalog(destination: Destination) -> Catalog | None:
     revision = found.tip.revision if found and found.tip else 1
     for each in skipped:
         if each.tip.revision != revision if each.tip else HEAD in listing(each.folder):
-            raise ArchiveError(
-                f"{each.folder} has the newest writes, but no full snapshot: to continue without them, move it away"
-            )
+            problem = f"{each.folder} has the newest writes, but no full snapshot"
+            if found is None or not _was_just_begun(each):
+                raise ArchiveError(f"{problem}: to continue without them, move it away")
+            warn(f"{problem}, because its member stopped just after its start: they are lost")
     return found
+
+
+def _was_just_begun(catalog: Catalog) -> bool:
+    """The ages are written after the first snapshot, so they show that one was deleted."""
+    if catalog.head is None or AGES in listing(catalog.folder):
+        return False
+    return all(abs(catalog.head.end.second - file.end.second) <= _FIRST_SNAPSHOT_S for file in catalog.files)

@@ -79,11 +79,13 @@ def restore_if_needed(url: str, config: NodeConfig, plugins: Plugins, key_file: 
             return None
         check_no_failed_restore(config.data_dir)
         with staged(config.data_dir, config.wal_dir) as made:
-            if (catalog := latest_catalog(open_destination(url))) is None:
+            skipped: list[str] = []
+            if (catalog := latest_catalog(open_destination(url), skipped.append)) is None:
                 return None
             # With the ID of an earlier restore of the same state, it might continue a history that is not the newest.
             new = replace(config, data_dir=made, initial_cluster_token=secrets.token_hex(16))
             keys = None if key_file is None else Keyring(key_file)
-            return restore_archive(str(catalog.folder), Target(), new, keys, plugins=plugins, refuses_cluster=True)
+            found = restore_archive(str(catalog.folder), Target(), new, keys, plugins=plugins, refuses_cluster=True)
+            return found._replace(problems=[*skipped, *found.problems])
     except (ArchiveError, RestoreError, OSError) as error:
         raise StorageError(f"cannot restore the backup into {config.data_dir}: {error}") from error

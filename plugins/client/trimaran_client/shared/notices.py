@@ -15,7 +15,7 @@ from trimaran_client.log_relay import NODE_LOG
 from trimaran_client.shared.run_directory import RunDirectory
 
 _FILE: Final = "notices"
-_EVENTS: Final = ("history_large", "history_dropped", "downgrade_pending", "backup_not_restored")
+_EVENTS: Final = ("history_large", "history_dropped", "downgrade_pending", "backup_not_restored", "backup_damaged")
 _POLL_S: Final = 2.0
 
 

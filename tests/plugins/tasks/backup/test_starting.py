@@ -81,6 +81,14 @@ def test_history_without_a_write_or_a_snapshot_is_skipped(settings, tmp_path):
     assert [container(settings), container(settings)] == [2, 3]
 
 
+def test_history_that_ended_before_its_first_snapshot_is_skipped_with_a_warning(settings, tmp_path, caplog):
+    container(settings), container(settings)
+    for file in [*tmp_path.glob("backup/002-*/*-snapshot-*"), *tmp_path.glob("backup/002-*/ages")]:
+        file.unlink()
+    assert container(settings) == 2
+    assert "they are lost" in caplog.text
+
+
 def test_log_directory_with_files_is_refused_and_kept(settings, tmp_path):
     container(settings, wal_dir="wal")
     before = sorted(tmp_path.glob("wal/**/*"))
