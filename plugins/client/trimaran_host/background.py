@@ -134,10 +134,12 @@ class _Host:
         gc.freeze()
         tune_process()
         gc.enable()
+        if pending is not None:
+            write_failure(self.lock, "")  # an earlier successor may have left its error
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._stop_on_signal)
             with self._until_stop:
-                if pending is None or await succeed(self._run, pending, resolved.config):
+                if pending is None or await succeed(self._run, pending, resolved):
                     await self._serve(resolved)
             nursery.cancel_scope.cancel()
         _LOG.info("stopped")

@@ -37,7 +37,7 @@ def guest_settings(run: RunDirectory) -> Resolved:
         raise ConfigError(f"{run.data_dir} is closed, and only its program has the setting {lacking[0]}: {_ADVICE}")
     keywords = {"storage": stored.get("state"), "log_storage": stored.get("log"), **record.settings}
     resolved = resolve(keywords | {"data_dir": run.data_dir, "log_level": "info"})
-    checks = [_refuse_writes] if "admission" in record.incomplete else []
+    checks = [closed_store] if "admission" in record.incomplete else []
     config = replace(
         resolved.config,
         admission=(*resolved.config.admission, *checks),
@@ -49,7 +49,8 @@ def guest_settings(run: RunDirectory) -> Resolved:
     return resolved._replace(config=config)
 
 
-def _refuse_writes(request: Request) -> str | None:
+def closed_store(request: Request) -> str | None:
+    """An admission check. Its name appears in the error."""
     if request.puts or request.deletes or request.rpc.endswith(("/LeaseRevoke", "/Compact")):
         return f"the store is closed, and only its program can check this write: {_ADVICE}"
     return None
@@ -69,6 +70,8 @@ def _newest_record(run: RunDirectory) -> Record:
     if "observer.audit" in options:
         given.setdefault("observers", "audit")
     record = make_record(given, options, has_network=any(name.startswith("listen_") for name in given))
+    if terms is None:  # nothing is known about the program's checks
+        record.incomplete.append("admission")
     return record._replace(settings=record.settings | {"auto_compaction_retention": "0"})
 
 

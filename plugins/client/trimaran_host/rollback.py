@@ -27,10 +27,20 @@ async def wait_for_rollback(run: RunDirectory, client: EmbeddedNode) -> None:
     def is_due() -> bool:
         return run.client_digests() == {NO_DIGEST} and read_terms(run).digest != NO_DIGEST
 
+    member, is_own_downgrade = cast(Node, client.node).member, False
     while True:
         await trio.sleep(_CLIENTS_POLL_S)
         try:
-            if await trio.to_thread.run_sync(is_due, abandon_on_cancel=True) and await _downgrade(client):
+            if not await trio.to_thread.run_sync(is_due, abandon_on_cancel=True):
+                if is_own_downgrade:  # a newer client has joined meanwhile
+                    is_own_downgrade = False
+                    await client.maintenance.downgrade_cancel()
+                continue
+            if member.is_alone and member.machine.version.target is None:  # a cluster's version is left to its operator
+                await client.maintenance.downgrade_enable(_FIRST_CLUSTER_VERSION)
+                is_own_downgrade = True
+            await finish_downgrade(client)
+            if str(member.storage_version) == _FIRST_CLUSTER_VERSION:
                 with await wait_for_lock(run, run.join_lock):
                     if is_due():
                         write_terms(run, read_terms(run).for_first_release())
@@ -39,15 +49,6 @@ async def wait_for_rollback(run: RunDirectory, client: EmbeddedNode) -> None:
         except (OSError, ApiError, StartupError) as error:
             _LOG.warning("rollback_failed reason=%s", error)
             await trio.sleep(RETRY_S)
-
-
-async def _downgrade(client: EmbeddedNode) -> bool:
-    """Whether the data is at the older version. A cluster's version is left to its operator."""
-    member = cast(Node, client.node).member
-    if member.is_alone and member.machine.version.target is None:
-        await client.maintenance.downgrade_enable(_FIRST_CLUSTER_VERSION)
-    await finish_downgrade(client)
-    return str(member.storage_version) == _FIRST_CLUSTER_VERSION
 
 
 async def finish_downgrade(client: EmbeddedNode) -> None:

@@ -25,6 +25,7 @@ from trimaran.order import ConfState, HardState
 from trimaran.runtime.base.config import NodeConfig
 from trimaran.runtime.cluster.initial_cluster import checked_initial_cluster
 from trimaran.runtime.storage.identity import Identity, write_identity
+from trimaran.runtime.storage.repair_files import write_peers
 from trimaran.runtime.storage.stores import Stores, open_stores
 from trimaran.state import cluster_version, leases, membership, meta, times
 from trimaran.state.deadline import DEADLINES_SINCE
@@ -161,6 +162,9 @@ async def _fill(read: ReadState, config: NodeConfig, plugins: Plugins, bump: int
 def _install(stores: Stores, read: ReadState, config: NodeConfig, bump: int) -> Restored:
     urls: dict[str, Sequence[str]] = {name: tuple(urls) for name, urls in config.initial_peer_urls().items()}
     initial = membership.initial_members(urls, config.initial_cluster_token)
+    write_peers(
+        config.data_dir, initial
+    )  # so that the directory shows before its first start that it is not a lone store
     pairs, revisions = read_bumped(read, bump) if bump else read()
     if leases.BUCKET in pairs:
         pairs = {**pairs, leases.BUCKET: leases.without_generations(pairs[leases.BUCKET])}

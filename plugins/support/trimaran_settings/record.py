@@ -6,6 +6,7 @@ It has the storage, limits and checks, as JSON. It has no listeners, tasks, Pyth
 from __future__ import annotations
 
 import json
+import os
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final, NamedTuple
@@ -47,7 +48,9 @@ def make_record(given: Mapping[str, Any], options: Mapping[str, Mapping[str, Any
         if not (value := given.get(name)):
             continue
         plugins = value if isinstance(value, list | tuple) else [value]
-        kept = [each for each in plugins if isinstance(each, str) and _is_public(options.get(f"{kind}.{each}", {}))]
+        kept = [
+            each for each in plugins if isinstance(each, str) and _is_public(kind, options.get(f"{kind}.{each}", {}))
+        ]
         if kept:
             settings[name] = ",".join(kept)
         if len(kept) < len(plugins):
@@ -56,12 +59,18 @@ def make_record(given: Mapping[str, Any], options: Mapping[str, Mapping[str, Any
     return Record(settings | {"plugin_options": tables}, incomplete, has_network)
 
 
-def _is_public(options: Mapping[str, Any]) -> bool:
+def _is_public(kind: str, options: Mapping[str, Any]) -> bool:
+    """Any URL may contain a token, and any option of a wrapper, except a file's name, may be the key to the data."""
     try:
         plain = json.loads(_encoded(options))
     except (TypeError, ValueError):
         return False
-    return bool(without_secrets("", plain) == plain)
+    if kind == "wrapper" and not all(isinstance(each, bool) or os.path.isfile(str(each)) for each in plain.values()):
+        return False
+    return (
+        not any(isinstance(each, str) and "://" in each for each in plain.values())
+        and without_secrets("", plain) == plain
+    )
 
 
 def _encoded(value: Any) -> bytes:

@@ -15,7 +15,15 @@ _SECRET_NAME: Final = re.compile(
     rf"(?:.*[-_.]|api)?{_WORDS}|(?!.*(?:file|path|dir)$).*(?:password|secret).*", re.IGNORECASE
 )
 #: Settings with such names that hold no secret.
-_PUBLIC: Final = ("auth-token", "auth-passwords", "authorization", "initial-cluster-token", "discovery-key")
+_PUBLIC: Final = (
+    "auth-token",
+    "auth-passwords",
+    "authorization",
+    "initial-cluster-token",
+    "discovery-key",
+    "max_keys",
+    "max-keys",
+)
 #: Up to the last "@", because people put "/", "@" and spaces into passwords without escaping them. A NaCl key is public.
 _USER_INFO: Final = re.compile(r"(://)(?![0-9a-f]{64}@)(?:(?!://).)*@|^()[^\s:/@]+:(?!//)[^\s]*@")
 _PARAMETER: Final = re.compile(r"([\w.-]+)\s*[=:]\s*")

@@ -235,6 +235,8 @@ def latest_catalog(destination: Destination, warn: Callable[[str], None]) -> Cat
             found = catalog
             break
         skipped.append(catalog)
+    if found is not None:
+        _check_not_outlived(found, folders[: -len(skipped) - 1])
     revision = found.tip.revision if found and found.tip else 1
     for each in skipped:
         if each.tip.revision != revision if each.tip else HEAD in listing(each.folder):
@@ -243,6 +245,16 @@ def latest_catalog(destination: Destination, warn: Callable[[str], None]) -> Cat
                 raise ArchiveError(f"{problem}: to continue without them, move it away")
             warn(f"{problem}, because its member stopped just after its start: they are lost")
     return found
+
+
+def _check_not_outlived(newest: Catalog, earlier: list[Destination]) -> None:
+    """A new container may have been discarded, and the old one kept. Clocks are not trusted to choose between them."""
+    for folder in earlier:
+        if newest.tip and (head := read_head(folder)) and head.end.made > newest.tip.second:
+            raise ArchiveError(
+                f"{folder} has writes from after the end of {newest.folder}, which began later: move away the one that "
+                "you do not want"
+            )
 
 
 def _was_just_begun(catalog: Catalog) -> bool:

@@ -17,7 +17,7 @@ import pytest
 
 import trimaran
 from tests.compatibility.released.released_build import package_path, released_build
-from tests.plugins.client.shared.hosts import has_host, hosts, releases, replace_host, until
+from tests.plugins.client.shared.hosts import has_host, hosts, refusal, releases, replace_host, until
 from tests.plugins.commands.composed import read_until, shell, started
 from tests.plugins.commands.ports import free_ports
 from tests.servers import child_environment
@@ -158,6 +158,7 @@ def test_application_keeps_serving_and_keeps_its_data_through_its_deployments(tm
 
     port = free_ports(6)
     shell(tmp_path, f"trimaran cluster init prod --from ./data --port {port}")
+    assert "a member of a cluster" in refusal(tmp_path / "prod/m1/data")
     files = {"ca_file": "prod/client/ca.crt", "cert_file": "prod/client/root.crt", "key_file": "prod/client/root.key"}
     site.deploy(location=",".join(f"https://127.0.0.1:{port + offset}" for offset in (0, 2, 4)), client_options=files)
     with started(tmp_path / "prod") as runner:

@@ -84,7 +84,7 @@ def make_config(settings: NodeSettings) -> NodeConfig:
     return resolve(settings).config
 
 
-def _logger(values: Mapping[str, Any]) -> Logger:
+def node_logger(values: Mapping[str, Any]) -> Logger:
     """With `log_outputs` or `log_format`, the log of `trimaran serve`; otherwise the standard library's."""
     if not values["log_outputs"] and not values["log_format"]:
         return LibraryLog(log_relay.NODE_LOG, values["name"], values["log_level"])
@@ -120,7 +120,7 @@ async def run_node(
     config, values, ignored, doubtful = resolved()
     discovery, plugins = Discovery.of(values), plugins or Plugins()
     report = check_options(config, plugins)
-    logger = log if log is not None else _logger(values)
+    logger = log if log is not None else node_logger(values)
     report._replace(unused=[*ignored, *report.unused], doubtful=doubtful).log_to(logger)
     if advice := unitless_retention(values):
         logger.warning("retention_without_unit", next_step=advice)
@@ -133,10 +133,7 @@ async def run_node(
         closed_second=_closed_second(config.data_dir),
     )
     config = await discovery.settled(config, logger)
-    if "backup" in config.tasks:
-        from trimaran_backup.starting import before_start
-
-        await before_start(config, plugins, logger)
+    await prepare_backup(config, plugins, logger)
     if config.listen_client_urls:
         # The frontend would import it in the background. A fork at that moment leaves the child with half a module.
         import_module("prometheus_client")
@@ -154,6 +151,13 @@ async def run_node(
             if "backup" in config.tasks and _is_running():
                 with trio.CancelScope(shield=True):
                     await drain_all(node.frontends)
+
+
+async def prepare_backup(config: NodeConfig, plugins: Plugins, logger: Logger) -> None:
+    if "backup" in config.tasks:
+        from trimaran_backup.starting import before_start
+
+        await before_start(config, plugins, logger)
 
 
 def _record(config: NodeConfig, logger: Logger) -> None:

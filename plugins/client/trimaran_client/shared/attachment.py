@@ -13,7 +13,7 @@ What a client does depends on the files of run_directory.py:
     without a host       none of these                        starts one, if its terms are in force
 
 A client with pending terms starts a *successor* (trimaran_host/succession.py) once no client has the terms in force, or if
-those clients start no host. They are then superseded, and do not take the store back in that way, so hosts never alternate.
+those clients start no working host. They are then superseded, and do not take the store back in that way, so hosts never alternate.
 """
 
 from __future__ import annotations
@@ -42,6 +42,8 @@ _LAUNCHES_MAX: Final = 3
 #: How long a client leaves an overdue start to those whose terms are in force, which may be paused.
 _PATIENCE_S: Final = 3.0
 _PENDING_POLL_S: Final = 1.0
+#: Superseded terms return only if the newer ones stay unused for longer than it takes to replace a worker.
+_SUPERSEDED_S: Final = 60.0
 #: The first and the longest pause after a successor has refused the pending terms.
 _SUCCESSOR_RETRY_S: Final = (15.0, 600.0)
 
@@ -121,7 +123,7 @@ class Attachment:
             if SYSTEM.monotonic() < restarts.due_at and restarts.error:
                 return StartupError(restarts.error)
             if has_host:
-                vacant_at = now
+                vacant_at = vacant_at if run.read_failure() else now
                 request_socket(run.data_dir)
             elif has_server(run):
                 return server_stopped(run)
@@ -159,13 +161,14 @@ class Attachment:
     async def apply_pending(self) -> None:
         """Until cancelled."""
         run, entry, own = self._run, self._entry, self._plan.terms
-        backoff = Backoff(SYSTEM.random, *_SUCCESSOR_RETRY_S)
+        backoff, unused_s = Backoff(SYSTEM.random, *_SUCCESSOR_RETRY_S), 0.0
         while True:
             await anyio.sleep(_PENDING_POLL_S)
             try:
                 if entry.running and own.may_succeed(entry.running) and entry.is_in_place:
                     running = entry.check_terms()
-                    is_due = own.may_succeed(running) and not running.is_in_use(run) and run.is_served()
+                    unused_s = unused_s + _PENDING_POLL_S if not running.is_in_use(run) and run.is_served() else 0.0
+                    is_due = own.may_succeed(running) and unused_s > (_SUPERSEDED_S if entry.was_in_force else 0)
                     if is_due and await self._start_successor():
                         await anyio.sleep(backoff.next_s())  # in case it has died without a report
             except (OSError, StartupError) as error:

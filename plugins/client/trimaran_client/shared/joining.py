@@ -74,13 +74,13 @@ class Entry:
         with lock:
             if self.running is not None and not run.terms.exists():
                 write_terms(run, self.running)
-            has_host, had_server = is_locked(run.host_lock), self.running and self.running.is_server
-            if run.has_clients() or ((has_host or had_server) and has_server(run)):
+            has_host = is_locked(run.host_lock)
+            if run.has_clients() or (has_host and has_server(run)):
                 self.check_terms()
             elif has_host:
                 return False
             elif not run.terms.exists() or own.may_replace(read_terms(run)):
-                write_terms(run, own)
+                write_terms(run, self.running or own)  # pending terms stay pending, until a successor has checked them
             if (file := run.add_client(own.digest)) is not None:
                 self.file.move_to(file)
             return file is not None

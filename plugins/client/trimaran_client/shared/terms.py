@@ -30,7 +30,8 @@ LOG_SETTINGS: Final = ("log_level", "log_outputs", "log_format")
 #: Storage, encryption and access control: a program must not run for a moment with other values than it has asked for.
 _PROTECTED: Final = re.compile(
     r"name|(log_)?storage|wal_dir|order(\..*)?|wrappers|wrapper\..*"
-    r"|authorization|authorizer\..*|auth_(callers|passwords)|client_cert_auth|frontend\.etcd\.client_(cert|crl).*"
+    r"|authorization|authorizer\..*|auth_(callers|passwords)|auth\.(?!(simple|argon2|jwt)\.).*"
+    r"|client_cert_auth|trusted_ca_file|client_tls|frontend\.etcd\.client_(cert|crl).*"
 )
 _BACKUP_URL: Final = "tasks.backup.url"
 _BACKUP_KEY: Final = "tasks.backup.key_file"

@@ -76,11 +76,17 @@ def test_checks_of_a_closed_store_apply_or_fail_closed(tmp_path):
     with open_node_blocking(data_dir=data, authorization=[lambda *_: None]):
         assert "does not share it" in refusal(data)
     assert "only its program has the setting authorization" in refusal(data)
+    (data / "trimaran.settings").unlink()
+    with guest(data) as client, pytest.raises(errors.ApiError, match="only its program can check this write"):
+        client.put("app/k", b"")
 
 
 def test_record_has_no_secret():
-    options = {"wrapper.vault": {"passphrase": "hunter2"}, "observer.hook": {"url": "https://me:hunter2@host"}}
-    record = make_record({"wrappers": ["vault"], "observers": ["hook"]}, options, has_network=False)
+    options = {"wrapper.vault": {"pin": "hunter2"}, "observer.hook": {"url": "https://host/hunter2"}}
+    options["admission.limits"] = {"rules": [{"max_keys": 3}]}
+    record = make_record(
+        {"wrappers": ["vault"], "observers": ["hook"], "admission": ["limits"]}, options, has_network=False
+    )
     assert (record.incomplete, "hunter2" in str(record)) == (["wrappers", "observers"], False)
 
 

@@ -5,6 +5,7 @@ import signal
 import socket
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
+from functools import partial
 from threading import Event
 
 import pytest
@@ -13,6 +14,7 @@ import trimaran
 from tests.compatibility.released.released_build import package_path, released_build
 from tests.plugins.client.embedded.programs import DEADLINE_S
 from tests.plugins.client.shared.hosts import holding, hosts, releases, replace_host, until
+from tests.servers import free_port
 from trimaran import errors, open_store_blocking
 from trimaran_client.shared.terms import Terms
 
@@ -79,16 +81,38 @@ def test_hosts_do_not_alternate_when_they_are_killed_during_a_reload(tmp_path, m
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("name", ["tasks", "listen_client_urls", "listen_metrics_urls", "audit_log"])
+@pytest.mark.parametrize(
+    "name", ["tasks", "listen_client_urls", "listen_metrics_urls", "listen_peer_urls", "audit_log", "log_outputs"]
+)
 def test_old_host_stays_if_the_new_settings_cannot_work(tmp_path, caplog, name):
     with socket.create_server(("127.0.0.1", 0)) as taken, open_store_blocking(tmp_path) as old:
-        wrong = {"tasks": "missing", "audit_log": str(tmp_path / "format/audit")}
+        wrong = {"tasks": "missing", "audit_log": str(tmp_path), "log_outputs": str(tmp_path / "missing/log")}
         value = wrong.get(name, f"http://127.0.0.1:{taken.getsockname()[1]}")
         with open_store_blocking(tmp_path, **{name: value}) as new:
             old.close()
             until(lambda: "cannot take effect" in caplog.text)
             new.put("k", b"v")
     assert len(hosts(tmp_path)) == 1
+
+
+@pytest.mark.long
+def test_successor_takes_over_the_old_hosts_listeners(tmp_path):
+    urls = [f"http://127.0.0.1:{free_port()}", f"unix://{tmp_path}/public"]
+    opening = partial(open_store_blocking, tmp_path / "data", listen_client_urls=urls)
+    with opening() as old, opening(max_txn_ops=8) as new:
+        old.close()
+        until(lambda: has_limit(new))
+
+
+@pytest.mark.long
+def test_working_settings_replace_those_whose_hosts_keep_failing(tmp_path, caplog):
+    with socket.create_server(("127.0.0.1", 0)) as taken, open_store_blocking(tmp_path) as old:
+        url = f"http://127.0.0.1:{taken.getsockname()[1]}"
+        with open_store_blocking(tmp_path, listen_peer_urls=url, initial_cluster=f"default={url}"):
+            old.close()
+            until(lambda: "the store has no host" in caplog.text)
+            with open_store_blocking(tmp_path, open_timeout_s=DEADLINE_S) as reverted:
+                assert reverted.increment("n") == 1
 
 
 @pytest.mark.long
@@ -124,7 +148,10 @@ def test_process_of_the_last_release_can_start_a_host_after_an_upgrade_in_place(
     ("names", "is_unsafe"),
     [
         ("storage wal_dir order.postgresql.dsn wrappers wrapper.encrypted.key_file tasks.backup.key_file", True),
-        ("authorization authorizer.policy.file client_cert_auth name", True),
+        (
+            "authorization authorizer.policy.file client_cert_auth trusted_ca_file client_tls auth.oidc.issuer name",
+            True,
+        ),
         ("tasks admission observers quota_backend_bytes listen_client_urls auth_token_ttl storage.lmdb.x", False),
     ],
 )

@@ -4,11 +4,13 @@ import shutil
 import signal
 import subprocess
 import sys
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from tests.plugins.tasks.backup.live import cli
+from tests.plugins.tasks.backup.live import archived, cli, newest_catalog
+from tests.system.cluster.harness import wait_for
 from trimaran import ConfigError, StorageError, open_node_blocking, open_store_blocking
 from trimaran_backup import archiver, starting
 
@@ -87,6 +89,17 @@ def test_history_that_ended_before_its_first_snapshot_is_skipped_with_a_warning(
         file.unlink()
     assert container(settings) == 2
     assert "they are lost" in caplog.text
+
+
+def test_old_container_that_has_outlived_its_replacement_is_not_ignored(settings, tmp_path):
+    with open_node_blocking(**settings | {"data_dir": "old", "backup_interval": "0.2s"}) as old:
+        archived(tmp_path / "backup")
+        container(settings)
+        ended = newest_catalog(tmp_path / "backup").tip.second
+        wait_for("a later second", lambda: time.time() > ended + 2 or None)
+        old.put("k", b"later")
+    with pytest.raises(StorageError, match="writes from after the end"):
+        container(settings)
 
 
 def test_log_directory_with_files_is_refused_and_kept(settings, tmp_path):
