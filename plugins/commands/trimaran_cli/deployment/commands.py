@@ -105,8 +105,8 @@ def init(
         if not hosts:
             require_free_ports(members)
         source = Source(origin, encryption_key_file) if origin else None
-        if source and source.keys is not None and plugins["wrappers"] is None:
-            plugins["wrappers"] = "encrypted"
+        if source and (source.wrappers or source.keys is not None) and plugins["wrappers"] is None:
+            plugins["wrappers"] = source.wrappers or "encrypted"
         chosen = compose(backup_url or f"{CONFIG_DIR}/{'backup' if hosts else '../backup'}", **plugins)
         files = cluster_files(directory, members, chosen)
         check_files(files, members[0], is_remote=bool(hosts))
