@@ -108,7 +108,8 @@ def _check_restartable(config: NodeConfig) -> None:
 
 def _described(error: BaseException, run: RunDirectory) -> dict[str, str]:
     if not isinstance(error, StartupError):
-        return {"kind": "StartupError", "text": f"the store's host has failed with {error!r}: see {run.log}"}
+        text = f"a host process has failed with {type(error).__name__} ({error}): see {run.log}"
+        return {"kind": "StartupError", "text": text}
     kind = next(each.__name__ for each in type(error).__mro__ if each.__name__ in dir(trimaran))
     return {"kind": kind, "text": str(error)}
 

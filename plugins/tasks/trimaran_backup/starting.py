@@ -54,7 +54,8 @@ def _warn(url: str, data_dir: Path, log: Logger) -> None:
             log.warning(
                 "backup_not_restored",
                 reason=f"the store in {data_dir} is STARTING EMPTY, although {url} has a backup",
-                next_step="to get that data, stop and use `trimaran snapshot restore`; set backup_restore for the future",
+                next_step="to get that data, stop and use `trimaran snapshot restore`. Only then set backup_restore, "
+                "which takes the newest history",
             )
 
 

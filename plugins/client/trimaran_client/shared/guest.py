@@ -76,7 +76,7 @@ class Guest(connect):
         run, ends_at = self._run, SYSTEM.monotonic() + _WAIT_S
         while not has_server(run):
             if not (is_used(run.data_dir) or is_locked(run.host_lock) or run.has_clients()):
-                raise StartupError("no process has this directory open, and it contains no store")
+                raise StartupError("no process has this directory open, and it contains no store's data")
             if lock := self._try_to_join():
                 with lock:
                     if obstacle := run.taken():

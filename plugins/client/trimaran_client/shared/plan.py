@@ -19,7 +19,7 @@ import trimaran
 from trimaran.disk.datadir import is_used
 from trimaran_client.log_relay import LOG
 from trimaran_client.shared.run_directory import RunDirectory
-from trimaran_client.shared.terms import LOG_SETTINGS, Terms
+from trimaran_client.shared.terms import LOG_SETTINGS, PLUGIN_CODE, Terms
 from trimaran_support.locations import expand_home, path_mistake
 
 _CONFIG_SUFFIXES: Final = (".toml", ".yaml", ".yml")
@@ -59,9 +59,10 @@ def make_plan(location: str | os.PathLike[str] | None, keywords: Mapping[str, An
     resolved, given = resolve(keywords), without_file(keywords)
     if "data_dir" not in keywords:
         _check_relative(Path(expand_home(keywords["config_file"])), resolved.config.data_dir)
-    settings = pickled((with_absolute_paths(given, resolved.config), resolved.ignored, resolved.doubtful))
-    logging = {name: repr(resolved.values[name]) for name in LOG_SETTINGS if name in given}
-    terms = Terms(trimaran.__version__, comparable(given, resolved.config.plugin_options) | logging)
+    settings, code = pickled((with_absolute_paths(given, resolved.config), resolved.ignored, resolved.doubtful))
+    later = {name: repr(resolved.values[name]) for name in LOG_SETTINGS if name in given}
+    later |= {PLUGIN_CODE: code} if code else {}
+    terms = Terms(trimaran.__version__, comparable(given, resolved.config.plugin_options) | later)
     return Plan(Path(os.path.realpath(resolved.config.data_dir)), terms, tuple(given), settings)
 
 

@@ -7,7 +7,10 @@ import hashlib
 import io
 import os
 import pickle
+import sys
 from collections.abc import Iterator, Mapping, Set
+from contextlib import suppress
+from pathlib import Path
 from types import BuiltinFunctionType, FunctionType
 from typing import Any, Final
 
@@ -80,20 +83,36 @@ def _text(value: Any, within: tuple[int, ...] = ()) -> str:
 
 
 class _Pickler(pickle.Pickler):
+    def __init__(self, file: io.BytesIO) -> None:
+        super().__init__(file)
+        self.modules: set[str] = set()
+
     def reducer_override(self, value: Any) -> Any:
-        if isinstance(value, type | FunctionType) and value.__module__ in ("__main__", "__mp_main__"):
-            raise pickle.PicklingError(f"{value.__qualname__} is defined in the main script")
+        if isinstance(value, type | FunctionType):
+            if value.__module__ in ("__main__", "__mp_main__"):
+                raise pickle.PicklingError(f"{value.__qualname__} is defined in the main script")
+            self.modules.add(str(value.__module__))
         return NotImplemented
 
 
-def pickled(value: Any) -> bytes:
-    """Raises ConfigError for a plugin that the host could not import."""
-    file = io.BytesIO()
+def _code_hash(modules: Set[str]) -> str:
+    sources = []
+    for name in sorted(modules):
+        file = getattr(sys.modules.get(name), "__file__", None)
+        if file and name.partition(".")[0] not in (*sys.stdlib_module_names, "trimaran"):
+            with suppress(OSError):  # it is in an archive
+                sources.append(Path(file).read_bytes())
+    return _hashed(sources) if sources else ""
+
+
+def pickled(value: Any) -> tuple[bytes, str]:
+    """Also a hash of the modules that define its plugins, if any. Raises ConfigError if the host could not import one."""
+    pickler = _Pickler(file := io.BytesIO())
     try:
-        _Pickler(file).dump(value)
+        pickler.dump(value)
     except Exception as error:  # an object's own `__reduce__` may raise anything
         raise ConfigError(
             f"a setting cannot be passed to the store's host process ({error}): define the plugin at the top level of "
             "a module of its own, or use open_node_blocking, which runs the node in this process"
         ) from error
-    return file.getvalue()
+    return file.getvalue(), _code_hash(pickler.modules)

@@ -25,8 +25,10 @@ FIRST_RELEASE: Final = "0.5.0"
 NO_DIGEST: Final = ""
 #: A server, or a host of the first release, behaves as if it had these settings.
 _SERVER_DEFAULTS: Final = {"auto_compaction_retention": "'0'", "auto_disarm_nospace": "False"}
-#: Neither of those compares these.
 LOG_SETTINGS: Final = ("log_level", "log_outputs", "log_format")
+PLUGIN_CODE: Final = "the code of the plugins"
+#: A server's terms lack these, and so do those of the first release.
+_LATER_TERMS: Final = (*LOG_SETTINGS, PLUGIN_CODE)
 #: Storage, encryption and access control: a program must not run for a moment with other values than it has asked for.
 _PROTECTED: Final = re.compile(
     r"name|(log_)?storage|wal_dir|order(\..*)?|wrappers|wrapper\..*"
@@ -68,7 +70,7 @@ class Terms(NamedTuple):
         """`named`: the settings that this client has given. It accepts a server's values for all others."""
         names, defaults, found = {*self.settings, *running.settings}, {}, []
         if running.is_server:
-            names, defaults = {*self.settings, *named}.difference(LOG_SETTINGS), _SERVER_DEFAULTS
+            names, defaults = {*self.settings, *named}.difference(_LATER_TERMS), _SERVER_DEFAULTS
         elif running.version != self.version:
             found.append(Difference("trimaran", running.version, self.version))
         sides = [{**defaults, **each.settings} for each in (running, self)]
@@ -97,7 +99,7 @@ class Terms(NamedTuple):
 
     def for_first_release(self) -> Terms:
         compared = self.settings.items() - (set() if self.is_server else _SERVER_DEFAULTS.items())
-        return Terms(FIRST_RELEASE, {name: text for name, text in compared if name not in LOG_SETTINGS}, self.is_server)
+        return Terms(FIRST_RELEASE, {name: text for name, text in compared if name not in _LATER_TERMS}, self.is_server)
 
 
 def _are_copies(*paths: str) -> bool:

@@ -116,6 +116,19 @@ def test_working_settings_replace_those_whose_hosts_keep_failing(tmp_path, caplo
 
 
 @pytest.mark.long
+def test_changed_code_of_a_plugin_takes_effect(tmp_path):
+    program = "import rules; store = trimaran.open_store_blocking('data', admission=[rules.admit], open_timeout_s=120)"
+    (rules := tmp_path / "rules.py").write_text("def admit(request): return 'denied'")
+    with holding(program, tmp_path) as old:
+        rules.write_text("def admit(request): pass")
+        with holding(program, tmp_path):
+            old.kill()
+            until(lambda: len(hosts(tmp_path / "data")) == 2)
+            with trimaran.connect_blocking(str(tmp_path / "data")) as client:
+                assert client.increment("n") == 1
+
+
+@pytest.mark.long
 def test_reload_from_the_last_release_and_back(tmp_path):
     data, older = tmp_path / "data", ["env", f"PYTHONPATH={package_path(released_build(tmp_path / 'old', '2e27791'))}"]
     with holding(OPENING, tmp_path, older) as old, open_store_blocking(data) as new:
