@@ -24,6 +24,7 @@ from trimaran_client.shared.terms import Terms, read_terms, write_terms
 from trimaran_etcd.listeners import open_listeners
 from trimaran_host.sharing import POLL_S, wait_for_lock
 from trimaran_settings.keywords import Resolved
+from trimaran_settings.record import read_record
 from trimaran_settings.selection import check_options
 
 _LISTEN_URLS: Final = ("listen_client_urls", "listen_peer_urls")
@@ -69,8 +70,12 @@ def _check_outputs(config: NodeConfig, running: Terms) -> None:
 def _new_addresses(config: NodeConfig, running: Terms) -> list[str]:
     """Those that the old host does not hold, as URLs without TLS. A port or a socket's name identifies one."""
     held = re.findall(r"([^:/']+)/?'", "".join(text for name, text in running.settings.items() if name in _LISTEN_URLS))
-    peers = () if config.initial_cluster else config.listen_peer_urls  # the terms lack those of the initial cluster
+    record = read_record(config.data_dir)  # the terms lack the peer URLs that come from an initial cluster
+    knows_peers = "listen_peer_urls" in running.settings or (record is not None and not record.has_network)
+    peers = config.listen_peer_urls if knows_peers and not config.initial_cluster else ()
     urls = [url for url in (*config.listen_client_urls, *peers) if re.split("[:/]", url.rstrip("/"))[-1] not in held]
+    if any(running.settings.get(name, "").startswith("<hash") for name in _LISTEN_URLS):
+        urls = []
     for name in ("listen_metrics_urls", "listen_client_http_urls"):
         if f"frontend.etcd.{name}" not in running.settings:  # otherwise, only a hash of them is known
             value = config.plugin_options.get("frontend.etcd", {}).get(name, ())

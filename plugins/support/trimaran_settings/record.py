@@ -67,10 +67,8 @@ def _is_public(kind: str, options: Mapping[str, Any]) -> bool:
         return False
     if kind == "wrapper" and not all(isinstance(each, bool) or os.path.isfile(str(each)) for each in plain.values()):
         return False
-    return (
-        not any(isinstance(each, str) and "://" in each for each in plain.values())
-        and without_secrets("", plain) == plain
-    )
+    flat = [part for each in plain.values() for part in (each if isinstance(each, list) else [each])]
+    return not any(isinstance(each, str) and "://" in each for each in flat) and without_secrets("", plain) == plain
 
 
 def _encoded(value: Any) -> bytes:

@@ -250,7 +250,7 @@ def latest_catalog(destination: Destination, warn: Callable[[str], None]) -> Cat
 def _check_not_outlived(newest: Catalog, earlier: list[Destination]) -> None:
     """A new container may have been discarded, and the old one kept. Clocks are not trusted to choose between them."""
     for folder in earlier:
-        if newest.tip and (head := read_head(folder)) and head.end.made > newest.tip.second:
+        if newest.tip and (head := read_head(folder)) and head.end.made > max(newest.tip.second, newest.tip.made):
             raise ArchiveError(
                 f"{folder} has writes from after the end of {newest.folder}, which began later: move away the one that "
                 "you do not want"

@@ -60,7 +60,7 @@ def make_plan(location: str | os.PathLike[str] | None, keywords: Mapping[str, An
     if "data_dir" not in keywords:
         _check_relative(Path(expand_home(keywords["config_file"])), resolved.config.data_dir)
     settings, code = pickled((with_absolute_paths(given, resolved.config), resolved.ignored, resolved.doubtful))
-    later = {name: repr(resolved.values[name]) for name in LOG_SETTINGS if name in given}
+    later: dict[str, str] = {name: repr(resolved.values[name]) for name in LOG_SETTINGS if name in given}
     later |= {PLUGIN_CODE: code} if code else {}
     terms = Terms(trimaran.__version__, comparable(given, resolved.config.plugin_options) | later)
     return Plan(Path(os.path.realpath(resolved.config.data_dir)), terms, tuple(given), settings)

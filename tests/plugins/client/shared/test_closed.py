@@ -82,7 +82,7 @@ def test_checks_of_a_closed_store_apply_or_fail_closed(tmp_path):
 
 
 def test_record_has_no_secret():
-    options = {"wrapper.vault": {"pin": "hunter2"}, "observer.hook": {"url": "https://host/hunter2"}}
+    options = {"wrapper.vault": {"pin": "hunter2"}, "observer.hook": {"urls": ["https://host/hunter2"]}}
     options["admission.limits"] = {"rules": [{"max_keys": 3}]}
     record = make_record(
         {"wrappers": ["vault"], "observers": ["hook"], "admission": ["limits"]}, options, has_network=False

@@ -96,10 +96,12 @@ def test_old_host_stays_if_the_new_settings_cannot_work(tmp_path, caplog, name):
 
 
 @pytest.mark.long
-def test_successor_takes_over_the_old_hosts_listeners(tmp_path):
-    urls = [f"http://127.0.0.1:{free_port()}", f"unix://{tmp_path}/public"]
+@pytest.mark.parametrize("name", ["public", "app@1"])
+def test_successor_takes_over_the_old_hosts_listeners(tmp_path, name):
+    peer = f"http://127.0.0.1:{free_port()}"
+    urls = [f"http://127.0.0.1:{free_port()}", f"unix://{tmp_path}/{name}"]
     opening = partial(open_store_blocking, tmp_path / "data", listen_client_urls=urls)
-    with opening() as old, opening(max_txn_ops=8) as new:
+    with opening(initial_cluster=f"default={peer}") as old, opening(listen_peer_urls=peer, max_txn_ops=8) as new:
         old.close()
         until(lambda: has_limit(new))
 
