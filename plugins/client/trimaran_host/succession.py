@@ -15,6 +15,7 @@ from typing import Final
 import trio
 
 from trimaran.disk.datadir import is_used
+from trimaran.hooks.frontend import FrontendError
 from trimaran.hooks.loader import Plugins
 from trimaran.node import NodeConfig, check_plugins
 from trimaran_client.embedded.opening import node_logger, prepare_backup
@@ -63,8 +64,12 @@ async def _check(resolved: Resolved, running: Terms) -> None:
 def _check_outputs(config: NodeConfig, running: Terms) -> None:
     if os.path.isabs(audit := config.plugin_options.get("observer.audit", {}).get("file", "")):
         os.close(os.open(audit, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_NONBLOCK, 0o600))
-    for listener in open_listeners(_new_addresses(config, running)):
-        listener.close()
+    for url in _new_addresses(config, running):
+        try:
+            for listener in open_listeners([url]):
+                listener.close()
+        except FrontendError as error:  # its advice is only for client URLs
+            raise FrontendError(f"cannot listen on {url}: {error.__cause__ or error}") from error
 
 
 def _new_addresses(config: NodeConfig, running: Terms) -> list[str]:
