@@ -9,6 +9,7 @@ from __future__ import annotations
 import logging
 import os
 import re
+from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
@@ -17,7 +18,7 @@ import trio
 from trimaran.disk.datadir import is_used
 from trimaran.hooks.frontend import FrontendError
 from trimaran.hooks.loader import Plugins
-from trimaran.node import NodeConfig, check_plugins
+from trimaran.node import ConfigError, NodeConfig, check_plugins
 from trimaran_client.embedded.opening import node_logger, prepare_backup
 from trimaran_client.file_locks import is_locked
 from trimaran_client.shared.run_directory import RunDirectory
@@ -75,7 +76,9 @@ def _check_outputs(config: NodeConfig, running: Terms) -> None:
 def _new_addresses(config: NodeConfig, running: Terms) -> list[str]:
     """Those that the old host does not hold, as URLs without TLS. A port or a socket's name identifies one."""
     held = re.findall(r"([^:/']+)/?'", "".join(text for name, text in running.settings.items() if name in _LISTEN_URLS))
-    record = read_record(config.data_dir)  # the terms lack the peer URLs that come from an initial cluster
+    record = None
+    with suppress(ConfigError):  # this host will replace a damaged one
+        record = read_record(config.data_dir)  # the terms lack the peer URLs that come from an initial cluster
     knows_peers = "listen_peer_urls" in running.settings or (record is not None and not record.has_network)
     peers = config.listen_peer_urls if knows_peers and not config.initial_cluster else ()
     urls = [url for url in (*config.listen_client_urls, *peers) if re.split("[:/]", url.rstrip("/"))[-1] not in held]

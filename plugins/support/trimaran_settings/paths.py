@@ -76,7 +76,8 @@ def absolute_options(tables: PluginOptions, config: NodeConfig, plugins: Plugins
 
     def absolute(table: str, name: str, value: Any) -> Any:
         if table.startswith("frontend.") and name in _LISTEN_URLS:
-            return _sockets(value)
+            urls = [each.strip() for each in value.split(",")] if isinstance(value, str) and "unix" in value else value
+            return _sockets(urls)
         # Opening the plugin reports its errors. A type may be imported only for type checkers.
         with suppress(PluginError, NameError, FileNotFoundError):
             plugin = _paths(value, []) != value and selected_declaration(config, plugins, table)

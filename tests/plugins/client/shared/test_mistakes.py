@@ -81,6 +81,13 @@ def test_next_host_finds_a_file_that_is_named_inside_a_setting(tmp_path, monkeyp
         assert (tmp_path / "peer").is_socket()
 
 
+def test_each_socket_in_a_comma_separated_option_is_a_path(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    options = {"frontend.etcd": {"listen_metrics_urls": "unix://./m,unix://./n"}}
+    with open_store_blocking("data", listen_client_urls="unix://./c", plugin_options=options):
+        assert {path.name for path in tmp_path.iterdir() if path.is_socket()} == {"c", "m", "n"}
+
+
 def test_mistyped_backup_url_does_not_become_a_path(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     with pytest.raises(trimaran.StartupError, match="mistyped URL"):

@@ -102,6 +102,8 @@ def test_successor_takes_over_the_old_hosts_listeners(tmp_path, name):
     urls = [f"http://127.0.0.1:{free_port()}", f"unix://{tmp_path}/{name}"]
     opening = partial(open_store_blocking, tmp_path / "data", listen_client_urls=urls)
     with opening(initial_cluster=f"default={peer}") as old, opening(listen_peer_urls=peer, max_txn_ops=8) as new:
+        if name != "public":
+            (tmp_path / "data/trimaran.settings").write_text("damaged")
         old.close()
         until(lambda: has_limit(new))
 
