@@ -70,7 +70,7 @@ def test_table_has_every_async_context_manager():
     modules = [each.name for each in pkgutil.walk_packages(trimaran_client.__path__, "trimaran_client.")]
     classes = [each for name in modules for each in vars(import_module(name)).values() if inspect.isclass(each)]
     found = {each.__name__ for each in classes if each.__module__ in modules and "__aenter__" in vars(each)}
-    assert found - {"connect", "_SharedStore", "OpeningBlock", "PrefixFeed", "Tasks"} == OBJECTS.keys() - {
+    assert found - {"connect", "_SharedStore", "Guest", "OpeningBlock", "PrefixFeed", "Tasks"} == OBJECTS.keys() - {
         "Session"
     } | {"BaseSession"}
 
