@@ -1,4 +1,4 @@
-"""Makes way for release 0.5, whose clients start no successor (succession.py) and cannot open newer data."""
+"""Hands the store back to release 0.5, whose clients start no successor (succession.py) and cannot open newer data."""
 
 from __future__ import annotations
 

@@ -63,7 +63,7 @@ class Entry:
         self._directory = run.data_dir.stat()
         with ExitStack() as waiting:
             while not self._try_to_join():
-                if lock := run.try_lock(run.next_lock):  # a command's host makes way
+                if lock := run.try_lock(run.next_lock):  # tells a command's host to exit
                     waiting.enter_context(lock)
                 await anyio.sleep(POLL_S)  # a wait for flock cannot be cancelled
 

@@ -88,7 +88,7 @@ class Terms(NamedTuple):
         return all(self.settings.get(name) == left.settings[name] for name in needed)
 
     def may_succeed(self, running: Terms) -> bool:
-        """A newer release has to make way by itself, because only it can convert the data back."""
+        """A newer host must step down on its own, because only it can convert the data back."""
         return (
             not running.is_server and running.digest != self.digest and series(running.version) <= series(self.version)
         )
