@@ -369,6 +369,8 @@ class Node(Failures):
         published = trio.Event()
         urls = self.config.advertise_client_urls or self.client_urls
         info = MemberInfo(self.member.id, self.config.name, (), tuple(urls), policy=self.config.learner_policy)
+        if self.config.is_for_commands and (known := await self._last_published()) and known.name:
+            info = info._replace(name=known.name, client_urls=known.client_urls)
         self._publication = Publication(
             self.member,
             info,
@@ -386,6 +388,13 @@ class Node(Failures):
             await trio.sleep(self.config.heartbeat_interval_s)
 
     lead = publish  # the name in earlier releases
+
+    async def _last_published(self) -> MemberInfo | None:
+        """For a lone member. After a crash, only its log may have it."""
+        member = self.member
+        while member.allows(Use.READ) and not member.is_current:  # noqa: ASYNC110 - once per start
+            await trio.sleep(self.config.heartbeat_interval_s / 10)
+        return member.machine.members.get(member.id)
 
     async def settle_leases(self) -> None:
         """End the leases whose time has run out since the last run, and store the deadlines of the others.

@@ -32,6 +32,7 @@ from trimaran_client.shared.notices import NoticeWriter
 from trimaran_client.shared.run_directory import RunDirectory, write_failure
 from trimaran_client.shared.terms import FIRST_RELEASE, NO_DIGEST, StoreConflictError, Terms, read_terms, series
 from trimaran_host.closed_store import guest_settings
+from trimaran_host.ports import record_ports
 from trimaran_host.process import tune_process
 from trimaran_host.rollback import finish_downgrade, wait_for_rollback
 from trimaran_host.sharing import POLL_S, RETRY_S, sharing, wait_for_lock
@@ -148,6 +149,7 @@ class _Host:
     async def _serve(self, resolved: Resolved) -> None:
         run = self._run
         _LOG.addHandler(NoticeWriter(run))
+        record_ports(run, resolved.config)
         if self._is_for_guests:
             self._guest_lock = await wait_for_lock(run, run.guest_lock)  # until the process exits
         elif read_terms(run).digest == NO_DIGEST:  # this release was installed under a running program

@@ -44,6 +44,7 @@ def guest_settings(run: RunDirectory) -> Resolved:
         auto_defragment=False,
         keeps_alarm=True,
         keeps_version=True,
+        is_for_commands=True,
         has_earlier_clients=record.has_network,
     )
     return resolved._replace(config=config)
@@ -68,7 +69,8 @@ def _newest_record(run: RunDirectory) -> Record:
         table, _, option = name.rpartition(".")
         (options.setdefault(table, {}) if table else given)[option] = _value(text)
     if "observer.audit" in options:
-        given.setdefault("observers", "audit")
+        named = given.get("observers", ())
+        given["observers"] = list(dict.fromkeys([*(named if isinstance(named, tuple) else [named]), "audit"]))
     record = make_record(given, options, has_network=any(name.startswith("listen_") for name in given))
     if terms is None:  # nothing is known about the program's checks
         record.incomplete.append("admission")

@@ -2,21 +2,18 @@
 
 from __future__ import annotations
 
-import os
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
-from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager, suppress
 from functools import partial
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 import trio
 
-import trimaran
 from trimaran.api import messages as pb
 from trimaran.api.call import Internal
 from trimaran.api.errors import ApiError, LeaseNotFound, NotSupportedForLearner, PermissionDenied
-from trimaran.disk.datadir import is_open_here
-from trimaran.failures import StartupError, failures_of
+from trimaran.failures import StartupError
 from trimaran.hooks.frontend import FrontendOptions
 from trimaran.hooks.loader import Plugins, make_options
 from trimaran.node import Node
@@ -24,8 +21,6 @@ from trimaran_client.embedded.task_calls import LocalUnaryCall
 from trimaran_client.file_locks import LockFile
 from trimaran_client.remote.endpoint import SOCKET_REQUEST
 from trimaran_client.shared.run_directory import RunDirectory, leases_of
-from trimaran_client.shared.settings import comparable
-from trimaran_client.shared.terms import Terms, write_terms
 from trimaran_etcd.frontend import EtcdFrontend
 from trimaran_etcd.listeners import BACKLOG, Listener
 from trimaran_support.sockets import bind_file
@@ -34,9 +29,7 @@ POLL_S: Final = 0.05
 #: The pause after a failure, which is logged each time.
 RETRY_S: Final = 5.0
 _SWEEP_S: Final = 0.25
-#: The interval at which a server looks for its run directory, and the time that it leaves for a removal to end.
-_REMOVAL_S: Final = 1.0
-#: The time limit for the last sweep, and for a server's locks, which clients hold only for a moment.
+#: The time limit for the last sweep, and for locks that clients hold only for a moment.
 _PATIENCE_S: Final = 2.0
 
 
@@ -141,55 +134,6 @@ async def _revoke(node: Node, lease_id: int) -> None:
             node.log.info("dead_client_released", lease=f"{lease_id:x}")
     except (PermissionDenied, NotSupportedForLearner) as error:
         node.log.warning("dead_client_not_released", reason=f"{error}: lease {lease_id:x} lasts until its TTL")
-
-
-@asynccontextmanager
-async def sharing_as_server(node: Node, settings: Mapping[str, Any]) -> AsyncIterator[None]:
-    """For `trimaran serve`, which also runs if this fails. It creates no directory that it does not otherwise need."""
-    run = RunDirectory(node.config.data_dir.absolute())
-    if not (is_open_here(run.data_dir) or (node.status().storage is None and run.data_dir.is_dir())):
-        yield
-        return
-    terms = Terms(trimaran.__version__, comparable(settings, node.config.plugin_options), is_server=True)
-    started, stopping = trio.Event(), trio.Event()
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(_share_until, node, run, terms, started, stopping)
-        await started.wait()
-        yield
-        stopping.set()
-
-
-async def _share_until(node: Node, run: RunDirectory, terms: Terms, started: trio.Event, stopping: trio.Event) -> None:
-    """Begins again if the run directory is removed, unless the data directory has gone with it."""
-    try:
-        directory = run.data_dir.stat()
-        while not stopping.is_set() and os.path.samestat(run.data_dir.stat(), directory):
-            async with AsyncExitStack() as stack:
-                run.create()
-                with await wait_for_lock(run, run.join_lock):
-                    lock = stack.enter_context(await wait_for_lock(run, run.host_lock))
-                    write_terms(run, terms)
-                await stack.enter_async_context(sharing(node, run, lock, is_programs_own=False))
-                started.set()
-                await _until_removed(lock, stopping)
-    except* (OSError, StartupError) as group:
-        reason = str(failures_of(group)[0])
-        node.log.warning("directory_not_shared", reason=reason, next_step="connect to a client URL instead")
-    started.set()
-
-
-async def _until_removed(lock: LockFile, stopping: trio.Event) -> None:
-    async def watch() -> None:
-        is_in_place = True
-        while is_in_place:
-            is_in_place = await trio.to_thread.run_sync(lock.is_in_place, abandon_on_cancel=True)
-            await trio.sleep(_REMOVAL_S)
-        nursery.cancel_scope.cancel()
-
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(watch)
-        await stopping.wait()
-        nursery.cancel_scope.cancel()
 
 
 async def wait_for_lock(run: RunDirectory, path: Path) -> LockFile:

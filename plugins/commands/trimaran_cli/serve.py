@@ -23,7 +23,7 @@ from trimaran_cli.settings import SettingsCommand, doubtful, not_followed, refus
 from trimaran_cli.supervisor import Supervisor
 from trimaran_client.embedded.discovery import Discovery
 from trimaran_host.process import tune_process
-from trimaran_host.sharing import sharing_as_server
+from trimaran_host.server import sharing_as_server
 from trimaran_settings.build import node_config as node_config
 from trimaran_settings.logs import make_logger
 from trimaran_settings.selection import OptionsReport, check_options

@@ -12,7 +12,8 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from trimaran.disk.datadir import is_used
-from trimaran.disk.fsync import replace_file
+from trimaran.disk.fsync import fsync_dir, fsync_file, replace_file
+from trimaran.hooks.storage import StorageError
 from trimaran.node import ConfigError, NodeConfig
 from trimaran_support.secrets import without_secrets
 
@@ -84,6 +85,16 @@ def write_record(config: NodeConfig) -> None:
     path, content = config.data_dir / FILE, _encoded(record._asdict())
     if is_used(config.data_dir) and not (path.exists() and path.read_bytes() == content):
         replace_file(path, content)
+
+
+def void_record(data_dir: Path) -> None:
+    """Empty the file, so that no command runs with outdated checks. This works on a full disk. Raises StorageError."""
+    try:
+        with (data_dir / FILE).open("wb") as file:
+            fsync_file(file.fileno())
+        fsync_dir(data_dir)
+    except OSError as error:
+        raise StorageError(f"{data_dir / FILE} is outdated, and cannot be replaced: {error}") from error
 
 
 def read_record(data_dir: Path) -> Record | None:

@@ -34,7 +34,7 @@ from trimaran_settings.keywords import Resolved, resolve, unitless_retention
 from trimaran_settings.model import LOG_LEVELS
 from trimaran_settings.model import NodeSettings as NodeSettings
 from trimaran_settings.paths import absolute_options
-from trimaran_settings.record import write_record
+from trimaran_settings.record import void_record, write_record
 from trimaran_settings.selection import check_options
 from trimaran_support.draining import drain_all
 
@@ -138,7 +138,7 @@ async def run_node(
         # The frontend would import it in the background. A fork at that moment leaves the child with half a module.
         import_module("prometheus_client")
     async with assemble(config, plugins=plugins, log=logger) as node:
-        if not config.keeps_version:
+        if not config.is_for_commands:
             _record(config, logger)
         try:
             with client_of(node) as client:
@@ -164,7 +164,8 @@ def _record(config: NodeConfig, logger: Logger) -> None:
     try:
         write_record(config)
     except OSError as error:
-        logger.warning("settings_not_recorded", reason=str(error))
+        void_record(config.data_dir)
+        logger.warning("settings_not_recorded", reason=str(error), next_step="run commands while the store is open")
 
 
 def _closed_second(data_dir: Path) -> int:

@@ -11,6 +11,7 @@
     guest-*     one for each command (guest.py)
     host.log    the output of a background host
     notices     see notices.py
+    ports       those on which the background host listens
 
 Invariant: a client's file gets its name only after it is locked, so one that is not locked has ended for good.
 Methods raise OSError.
@@ -172,6 +173,9 @@ class RunDirectory:
 
     def has_guests(self) -> bool:
         return any(map(is_locked, self._files(_GUEST)))
+
+    def has_client_with(self, *digests: str) -> bool:
+        return any(is_locked(path) for path in self._files(_CLIENT) if path.suffix[1:] in digests)
 
     def client_digests(self) -> set[str]:
         return {path.suffix[1:] for path in self._files(_CLIENT) if is_locked(path)}

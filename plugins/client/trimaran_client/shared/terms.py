@@ -95,7 +95,7 @@ class Terms(NamedTuple):
 
     def is_in_use(self, run: RunDirectory) -> bool:
         """A client of the first release always depends on the settings in force."""
-        return not run.client_digests().isdisjoint((self.digest, NO_DIGEST))
+        return run.has_client_with(self.digest, NO_DIGEST)
 
     def for_first_release(self) -> Terms:
         compared = self.settings.items() - (set() if self.is_server else _SERVER_DEFAULTS.items())

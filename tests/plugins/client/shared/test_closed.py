@@ -1,18 +1,25 @@
 """Commands on a store that no program has open."""
 
+import errno
 import os
 import subprocess
 import sys
+from unittest.mock import Mock
 
 import pytest
+import trio
 
 import trimaran
 from tests.compatibility.released.released_build import package_path, released_build
 from tests.plugins.client.embedded.programs import DEADLINE_S
-from tests.plugins.client.shared.hosts import guest, has_host, holding, hosts, refusal
+from tests.plugins.client.shared.hosts import guest, has_host, holding, hosts, refusal, until
 from tests.servers import child_environment
 from trimaran import errors, open_node_blocking, open_store_blocking
-from trimaran_settings.record import make_record
+from trimaran_client.shared.guest import Guest
+from trimaran_client.shared.run_directory import RunDirectory
+from trimaran_client.shared.terms import Terms, write_terms
+from trimaran_host.closed_store import guest_settings
+from trimaran_settings import record
 
 
 def command(data, words):
@@ -81,13 +88,63 @@ def test_checks_of_a_closed_store_apply_or_fail_closed(tmp_path):
         client.put("app/k", b"")
 
 
+@pytest.mark.long
+@pytest.mark.parametrize("is_killed", [False, True])
+def test_command_keeps_the_members_name_and_urls(tmp_path, is_killed):
+    opening = "node = trimaran.open_node_blocking(data_dir='.', name='shop', advertise_client_urls='http://shop:1')"
+    with holding(opening + ("" if is_killed else "; node.close()"), tmp_path):
+        (tmp_path / "trimaran.settings").unlink()
+    with guest(tmp_path) as client:
+        assert [(each.name, *each.client_urls) for each in client.cluster.members()] == [("shop", "http://shop:1")]
+
+
+@pytest.mark.long
+def test_command_is_refused_if_the_last_settings_were_not_recorded(tmp_path, monkeypatch):
+    open_node_blocking(data_dir=tmp_path).close()
+    with monkeypatch.context() as full:
+        full.setattr(record, "replace_file", Mock(side_effect=OSError(errno.ENOSPC, "full")))
+        open_node_blocking(data_dir=tmp_path, admission=[lambda _: "denied"]).close()
+        assert "start the store's program once" in refusal(tmp_path)
+        full.setattr(record, "fsync_file", Mock(side_effect=OSError(errno.EIO, "broken")))
+        with pytest.raises(trimaran.StorageError, match="cannot be replaced"):
+            open_node_blocking(data_dir=tmp_path)
+    open_node_blocking(data_dir=tmp_path).close()
+    assert record.read_record(tmp_path).incomplete == []
+
+
+@pytest.mark.parametrize("observers", ["'other'", "'other','audit'", "rules.observe"])
+def test_audit_log_of_the_last_release_is_kept_beside_other_observers(tmp_path, observers):
+    open_node_blocking(data_dir=tmp_path).close()
+    (tmp_path / "trimaran.settings").unlink()
+    (run := RunDirectory(tmp_path)).create()
+    write_terms(run, Terms("0.5.0", {"observers": observers, "observer.audit.file": f"{tmp_path}/audit"}))
+    assert guest_settings(run).config.observers.count("audit") == 1
+
+
+@pytest.mark.long
+def test_hung_host_of_a_cancelled_command_exits(tmp_path):
+    async def cancel_command():
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(Guest([str(data)]).__aenter__)
+            writers.append(await trio.open_file(data / "trimaran.settings", "w"))  # waits for the host to open it
+            nursery.cancel_scope.cancel()
+
+    open_node_blocking(data_dir=(data := tmp_path / "data")).close()
+    (data / "trimaran.settings").unlink()
+    os.mkfifo(data / "trimaran.settings")  # reading it blocks
+    writers = []
+    trio.run(cancel_command)
+    with writers[0].wrapped:
+        until(lambda: not has_host(data))
+
+
 def test_record_has_no_secret():
     options = {"wrapper.vault": {"pin": "hunter2"}, "observer.hook": {"urls": ["https://host/hunter2"]}}
     options["admission.limits"] = {"rules": [{"max_keys": 3}]}
-    record = make_record(
+    made = record.make_record(
         {"wrappers": ["vault"], "observers": ["hook"], "admission": ["limits"]}, options, has_network=False
     )
-    assert (record.incomplete, "hunter2" in str(record)) == (["wrappers", "observers"], False)
+    assert (made.incomplete, "hunter2" in str(made)) == (["wrappers", "observers"], False)
 
 
 @pytest.mark.long

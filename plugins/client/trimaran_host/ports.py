@@ -1,0 +1,56 @@
+"""Lets a successor (succession.py) try its new listeners while the old host still holds its own."""
+
+from __future__ import annotations
+
+import json
+import re
+from contextlib import suppress
+from typing import Final
+
+from trimaran.hooks.frontend import FrontendError
+from trimaran.node import NodeConfig
+from trimaran_client.shared.run_directory import RunDirectory
+from trimaran_client.shared.terms import NO_DIGEST, Terms
+from trimaran_etcd.listeners import open_listeners
+
+_FILE: Final = "ports"
+
+
+def record_ports(run: RunDirectory, config: NodeConfig) -> None:
+    ports = [_port(url) for url in (*_frontend_urls(config), *config.listen_peer_urls)]
+    with suppress(OSError):  # an incomplete file counts as missing
+        (run.path / _FILE).write_text(json.dumps(ports))
+
+
+def check_new_ports(run: RunDirectory, config: NodeConfig, running: Terms) -> None:
+    """Raises FrontendError."""
+    if (held := _held_ports(run, running)) is not None:
+        urls = [url for url in (*_frontend_urls(config), *config.listen_peer_urls) if _port(url) not in held]
+    else:  # the terms show whether it has listeners, except for those of an initial cluster
+        urls = [] if any("listen_" in name for name in running.settings) else _frontend_urls(config)
+    for url in sorted({url.replace("s://", "://", 1) for url in urls if url.startswith(("http", "unix"))}):
+        try:
+            for listener in open_listeners([url]):
+                listener.close()
+        except FrontendError as error:  # its advice is only for client URLs
+            raise FrontendError(f"cannot listen on {url}: {error.__cause__ or error}") from error
+
+
+def _held_ports(run: RunDirectory, running: Terms) -> list[str] | None:
+    """None if they are unknown, as for a host of release 0.5."""
+    with suppress(OSError, ValueError, TypeError):
+        return None if running.digest == NO_DIGEST else list(json.loads((run.path / _FILE).read_text()))
+    return None
+
+
+def _frontend_urls(config: NodeConfig) -> list[str]:
+    urls = list(config.listen_client_urls)
+    for name in ("listen_metrics_urls", "listen_client_http_urls"):
+        value = config.plugin_options.get("frontend.etcd", {}).get(name, ())
+        urls += value.split(",") if isinstance(value, str) else value
+    return urls
+
+
+def _port(url: str) -> str:
+    """Or a socket's name. The rest is ignored, because an address has many spellings."""
+    return re.split("[:/]", url.rstrip("/"))[-1]

@@ -1,0 +1,72 @@
+"""Makes `trimaran serve` the host of its data directory."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import AsyncIterator, Mapping
+from contextlib import AsyncExitStack, asynccontextmanager
+from typing import Any, Final
+
+import trio
+
+import trimaran
+from trimaran.disk.datadir import is_open_here
+from trimaran.failures import StartupError, failures_of
+from trimaran.node import Node
+from trimaran_client.file_locks import LockFile
+from trimaran_client.shared.run_directory import RunDirectory
+from trimaran_client.shared.settings import comparable
+from trimaran_client.shared.terms import Terms, write_terms
+from trimaran_host.sharing import sharing, wait_for_lock
+
+#: The interval at which a server looks for its run directory, and the time that it leaves for a removal to end.
+_REMOVAL_S: Final = 1.0
+
+
+@asynccontextmanager
+async def sharing_as_server(node: Node, settings: Mapping[str, Any]) -> AsyncIterator[None]:
+    """The server also runs if this fails. It creates no directory that it does not otherwise need."""
+    run = RunDirectory(node.config.data_dir.absolute())
+    if not (is_open_here(run.data_dir) or (node.status().storage is None and run.data_dir.is_dir())):
+        yield
+        return
+    terms = Terms(trimaran.__version__, comparable(settings, node.config.plugin_options), is_server=True)
+    started, stopping = trio.Event(), trio.Event()
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(_share_until, node, run, terms, started, stopping)
+        await started.wait()
+        yield
+        stopping.set()
+
+
+async def _share_until(node: Node, run: RunDirectory, terms: Terms, started: trio.Event, stopping: trio.Event) -> None:
+    """Begins again if the run directory is removed, unless the data directory has gone with it."""
+    try:
+        directory = run.data_dir.stat()
+        while not stopping.is_set() and os.path.samestat(run.data_dir.stat(), directory):
+            async with AsyncExitStack() as stack:
+                run.create()
+                with await wait_for_lock(run, run.join_lock):
+                    lock = stack.enter_context(await wait_for_lock(run, run.host_lock))
+                    write_terms(run, terms)
+                await stack.enter_async_context(sharing(node, run, lock, is_programs_own=False))
+                started.set()
+                await _until_removed(lock, stopping)
+    except* (OSError, StartupError) as group:
+        reason = str(failures_of(group)[0])
+        node.log.warning("directory_not_shared", reason=reason, next_step="connect to a client URL instead")
+    started.set()
+
+
+async def _until_removed(lock: LockFile, stopping: trio.Event) -> None:
+    async def watch() -> None:
+        is_in_place = True
+        while is_in_place:
+            is_in_place = await trio.to_thread.run_sync(lock.is_in_place, abandon_on_cancel=True)
+            await trio.sleep(_REMOVAL_S)
+        nursery.cancel_scope.cancel()
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(watch)
+        await stopping.wait()
+        nursery.cancel_scope.cancel()
