@@ -6,11 +6,14 @@ import signal
 import subprocess
 import sys
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from textwrap import dedent
+from threading import Event
 
 from tests.plugins.client.embedded.programs import DEADLINE_S
 from tests.servers import child_environment
+from trimaran import Get, errors
 from trimaran_client.blocking.opening import open_in_thread
 from trimaran_client.file_locks import is_locked
 from trimaran_client.shared.guest import Guest
@@ -37,6 +40,34 @@ def releases(directory):
 
 def has_host(directory):
     return is_locked(RunDirectory(directory).host_lock)
+
+
+def has_limit(store):
+    """Whether `max_txn_ops=8` is in force."""
+    try:
+        store.txn(success=[Get(f"app/{number}") for number in range(9)])
+    except errors.TooManyOps:
+        return True
+    return False
+
+
+@contextmanager
+def counting(store):
+    """Fails if a write fails, is lost or is repeated."""
+
+    def count():
+        while not done.is_set():
+            results.append(store.increment("n"))
+
+    done, results = Event(), [store.increment("n")]
+    with ThreadPoolExecutor() as pool:
+        future = pool.submit(count)
+        try:
+            yield
+        finally:
+            done.set()
+    future.result()
+    assert results == list(range(results[0], int(store.get("n").value) + 1))
 
 
 def replace_host(directory, number=signal.SIGKILL):

@@ -8,7 +8,7 @@ from contextlib import ExitStack, contextmanager
 import pytest
 
 from tests.plugins.client.embedded.programs import DEADLINE_S
-from tests.plugins.client.shared.hosts import has_host, holding, refusal, replace_host, until
+from tests.plugins.client.shared.hosts import counting, has_host, has_limit, holding, refusal, replace_host, until
 from tests.plugins.order.server import one_postgres
 from tests.servers import child_environment, free_port, running, trimaran
 from trimaran import StartupError, StoreConflictError, connect_blocking, errors, open_store_blocking
@@ -60,6 +60,13 @@ def test_settings_are_not_dropped_when_a_server_restarts(tmp_path, caplog):
     open_store_blocking(data).close()
 
 
+def check_reload(old, location, **settings):
+    with open_store_blocking(location, max_txn_ops=8, **settings) as new, new.lock("reload", ttl_s=3600) as lock:
+        old.close()
+        until(lambda: has_limit(new))
+        assert new.txn(compare=[lock.held])
+
+
 def check_members(folder, names):
     """Each name stands for a machine."""
     with ThreadPoolExecutor(len(names)) as pool, ExitStack() as stack:
@@ -74,6 +81,7 @@ def check_members(folder, names):
             assert watch.next(DEADLINE_S).kv.value == b"v"
         with second.lock("jobs", timeout_s=DEADLINE_S) as lock:
             assert first.txn(compare=[lock.held])
+        check_reload(first, "cluster.toml", name="a")
     assert not any(has_host(folder / name) for name in names)
 
 
@@ -151,3 +159,5 @@ def test_processes_share_a_learner_that_has_to_catch_up(tmp_path):
                     assert voter.get_prefix("jobs").count == 1
                 with learner.lock("jobs", timeout_s=DEADLINE_S) as lock:
                     assert voter.txn(compare=[lock.held])
+                with counting(voter.namespace("other/")):  # so that the successor has to catch up too
+                    check_reload(learner, tmp_path / "b", **settings)

@@ -3,49 +3,33 @@
 import os
 import signal
 import socket
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
 from functools import partial
-from threading import Event
+from importlib import import_module
 
 import pytest
 
 import trimaran
 from tests.compatibility.released.released_build import package_path, released_build
 from tests.plugins.client.embedded.programs import DEADLINE_S
-from tests.plugins.client.shared.hosts import holding, hosts, releases, replace_host, until
+from tests.plugins.client.shared.hosts import (
+    counting,
+    has_host,
+    has_limit,
+    holding,
+    hosts,
+    releases,
+    replace_host,
+    until,
+)
+from tests.plugins.tasks.backup.live import cli
 from tests.servers import free_port
 from trimaran import errors, open_store_blocking
-from trimaran_client.shared.terms import Terms
+from trimaran_client.file_locks import is_locked
+from trimaran_client.shared import attachment
+from trimaran_client.shared.run_directory import RunDirectory
+from trimaran_client.shared.terms import NO_DIGEST, Terms, read_terms
 
 OPENING = "store = trimaran.open_store_blocking('data', open_timeout_s=120)"
-
-
-def has_limit(store):
-    try:
-        store.txn(success=[trimaran.Get(f"{number}") for number in range(9)])
-    except errors.TooManyOps:
-        return True
-    return False
-
-
-@contextmanager
-def counting(store):
-    """Fails if a write fails, is lost or is repeated."""
-
-    def count():
-        while not done.is_set():
-            results.append(store.increment("n"))
-
-    done, results = Event(), [store.increment("n")]
-    with ThreadPoolExecutor() as pool:
-        future = pool.submit(count)
-        try:
-            yield
-        finally:
-            done.set()
-    future.result()
-    assert results == list(range(results[0], int(store.get("n").value) + 1))
 
 
 @pytest.mark.long
@@ -103,7 +87,7 @@ def test_successor_takes_over_the_old_hosts_listeners(tmp_path, name):
     opening = partial(open_store_blocking, tmp_path / "data", listen_client_urls=urls)
     with opening(initial_cluster=f"default={peer}") as old, opening(listen_peer_urls=peer, max_txn_ops=8) as new:
         if name != "public":
-            (tmp_path / "data/trimaran.settings").write_text("damaged")
+            (tmp_path / "data/trimaran.run/ports").write_text("damaged")
         old.close()
         until(lambda: has_limit(new))
 
@@ -112,11 +96,105 @@ def test_successor_takes_over_the_old_hosts_listeners(tmp_path, name):
 def test_working_settings_replace_those_whose_hosts_keep_failing(tmp_path, caplog):
     with socket.create_server(("127.0.0.1", 0)) as taken, open_store_blocking(tmp_path) as old:
         url = f"http://127.0.0.1:{taken.getsockname()[1]}"
-        with open_store_blocking(tmp_path, listen_peer_urls=url, initial_cluster=f"default={url}"):
+        (tmp_path / "trimaran.run/ports").unlink()  # so that the successor's check misses the mistake
+        with open_store_blocking(tmp_path, listen_peer_urls=url):
             old.close()
             until(lambda: "the store has no host" in caplog.text)
             with open_store_blocking(tmp_path, open_timeout_s=DEADLINE_S) as reverted:
                 assert reverted.increment("n") == 1
+
+
+@pytest.mark.long
+def test_reload_keeps_encryption_and_a_policy(tmp_path):
+    cli("encryption", "add-key", key := str(tmp_path / "data.key"))
+    policy = tmp_path / "policy.toml"
+    policy.write_text('[roles.app]\nembedded = true\nallow = [{prefix = "app/", access = "readwrite"}]')
+    encrypted = {"wrappers": "encrypted", "plugin_options": {"wrapper.encrypted": {"key_file": key}}}
+    opening = partial(open_store_blocking, tmp_path / "data", authorization="policy", policy_file=policy, **encrypted)
+    with opening() as old, opening(max_txn_ops=8) as new:
+        with counting(new.namespace("app/")):
+            old.close()
+            until(lambda: has_limit(new))
+        with pytest.raises(errors.PermissionDenied):
+            new.get("other")
+
+
+@pytest.mark.long
+def test_superseded_settings_return_only_after_a_wait(tmp_path, monkeypatch):
+    def count_poll(terms, run):
+        polls.append(terms)
+        return is_in_use(terms, run)
+
+    data, polls, is_in_use = tmp_path / "data", [], Terms.is_in_use
+    monkeypatch.setattr(attachment, "_SUPERSEDED_S", 1e9)
+    monkeypatch.setattr(attachment, "_PENDING_POLL_S", 0.05)
+    with open_store_blocking(data, client_options={"dial_timeout_s": DEADLINE_S}) as old:
+        with holding(OPENING.replace(")", ", max_txn_ops=8)"), tmp_path), monkeypatch.context() as paused:
+            paused.setattr(attachment.Attachment, "_may_start", lambda *_: False)
+            replace_host(data)
+            assert has_limit(old)
+        monkeypatch.setattr(Terms, "is_in_use", count_poll)
+        until(lambda: len(polls) > 10)
+        assert has_limit(old)
+        monkeypatch.setattr(attachment, "_SUPERSEDED_S", 0.5)
+        until(lambda: not has_limit(old))
+
+
+@pytest.fixture
+def next_hosts(tmp_path, monkeypatch):
+    """Takes the source of a module, and returns settings that make a host run it when it starts."""
+
+    def settings(source):
+        name = f"rules_{os.urandom(4).hex()}"
+        (tmp_path / f"{name}.py").write_text(
+            f"import os\ndef admit(request): pass\nif os.getpid() != {os.getpid()}: {source}"
+        )
+        monkeypatch.syspath_prepend(tmp_path)
+        return {"admission": [import_module(name).admit], "max_txn_ops": 8}
+
+    monkeypatch.chdir(tmp_path)
+    return settings
+
+
+@pytest.mark.long
+def test_hung_successor_does_not_disturb_the_old_host_and_ends_with_its_client(tmp_path, next_hosts):
+    settings = next_hosts("open('hanging', 'w').close(); os.read(os.pipe()[0], 1)")
+    with open_store_blocking("data") as old, open_store_blocking("data", **settings) as new:
+        old.close()
+        until((tmp_path / "hanging").exists)
+        assert (new.increment("n"), has_limit(new)) == (1, False)
+    until(lambda: not is_locked(RunDirectory(tmp_path / "data").next_lock) and not has_host(tmp_path / "data"))
+
+
+@pytest.mark.long
+def test_reload_on_a_full_disk_completes_when_there_is_space(tmp_path, next_hosts, caplog):
+    settings = next_hosts("import resource as r; os.path.exists('full') and r.setrlimit(r.RLIMIT_FSIZE, (0, 0))")
+    (tmp_path / "full").touch()
+    patient = {"client_options": {"dial_timeout_s": DEADLINE_S}, "timeout_s": DEADLINE_S}
+    with open_store_blocking("data") as old, open_store_blocking("data", **settings, **patient) as new:
+        old.increment("n")
+        old.close()
+        until(lambda: "File too large" in caplog.text)
+        assert (new.increment("n"), has_limit(new)) == (2, False)
+        (tmp_path / "full").unlink()
+        until(lambda: has_limit(new))
+        assert new.increment("n") == 3
+
+
+@pytest.mark.long
+def test_rollback_is_cancelled_if_a_newer_process_joins(tmp_path):
+    def version():
+        return reader.maintenance.status().storage_version
+
+    run = RunDirectory(tmp_path)
+    with open_store_blocking(tmp_path) as new, trimaran.connect_blocking(str(tmp_path)) as reader:
+        # The lock keeps the host from completing the rollback.
+        with until(lambda: run.try_lock(run.join_lock)), run.add_client(NO_DIGEST):
+            new.close()
+            until(lambda: version() == "3.7.5")
+            with run.add_client(read_terms(run).digest):
+                until(lambda: version() == "3.7.6")
+        assert len(hosts(tmp_path)) == 1
 
 
 @pytest.mark.long

@@ -6,12 +6,13 @@ import signal
 import socket
 import subprocess
 import sys
-import time
 from contextlib import closing, contextmanager
 from http.client import HTTPConnection
 from pathlib import Path
 
 import pytest
+
+from tests.plugins.client.shared.hosts import until
 
 pytestmark = pytest.mark.long
 
@@ -81,8 +82,8 @@ def ask(port, query=""):
 
 
 def wait_for_workers(directory, count):
-    while len(workers := list(directory.glob("*.worker"))) < count:
-        time.sleep(0.05)
+    until(lambda: len(list(directory.glob("*.worker"))) >= count)
+    workers = directory.glob("*.worker")
     assert {worker.suffixes[0] for worker in workers} == {".0"}, "a worker has its parent's lock files"
 
 
@@ -121,6 +122,6 @@ def test_workers_start_after_a_reload(tmp_path):
 @pytest.mark.parametrize("flags", ["--mule", "--spooler spool", "--mount /other=json:loads"])
 def test_forks_that_cannot_be_made_safe_are_reported(tmp_path, flags):
     with serving(tmp_path, f"--module app --master {flags}"):
-        while "spawned uWSGI worker" not in (log := (tmp_path / "uwsgi.log").read_text()):
-            time.sleep(0.05)
-        assert "use --lazy-apps" in log
+        log = tmp_path / "uwsgi.log"
+        until(lambda: "spawned uWSGI worker" in log.read_text())
+        assert "use --lazy-apps" in log.read_text()

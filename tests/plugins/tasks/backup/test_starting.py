@@ -30,6 +30,25 @@ def container(settings, **changed):
     return runs
 
 
+SHIFTED = """
+import glob, time
+time.time = lambda: time.time_ns() / 1e9 + offset
+offset = {}
+import trimaran
+def archive():
+    while not glob.glob("backup/002-*/*-changes-*"):
+        node.put("k", b"")
+with trimaran.open_node_blocking(**{!r}, backup_interval="0.2s") as node:
+    {}
+"""
+
+
+def shifted(source, settings, offset=0):
+    """A container whose clock is `offset` seconds ahead."""
+    subprocess.run([sys.executable, "-c", SHIFTED.format(offset, settings, source)], check=True)
+    shutil.rmtree("box")
+
+
 ENCRYPTED = {"wrappers": "encrypted", "plugin_options": {"wrapper.encrypted": {"key_file": "data.key"}}}
 
 
@@ -89,6 +108,24 @@ def test_history_that_ended_before_its_first_snapshot_is_skipped_with_a_warning(
         file.unlink()
     assert container(settings) == 2
     assert "they are lost" in caplog.text
+
+
+@pytest.mark.long
+def test_history_that_had_no_snapshot_for_long_is_not_skipped(settings, tmp_path):
+    container(settings)
+    shifted("node.increment('runs'); archive(); offset = 3600; node.increment('runs')", settings)
+    for file in [*tmp_path.glob("backup/002-*/*-snapshot-*"), *tmp_path.glob("backup/002-*/ages")]:
+        file.unlink()
+    with pytest.raises(StorageError, match="has the newest writes, but no full snapshot"):
+        container(settings)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("offset", [-86400, 86400])
+def test_container_with_a_wrong_clock_loses_no_write(settings, offset):
+    container(settings)
+    shifted("node.increment('runs')", settings, offset)
+    assert [container(settings), container(settings)] == [3, 4]
 
 
 def test_old_container_that_has_outlived_its_replacement_is_not_ignored(settings, tmp_path):
