@@ -390,7 +390,7 @@ class Node(Failures):
     lead = publish  # the name in earlier releases
 
     async def _last_published(self) -> MemberInfo | None:
-        """For a lone member. After a crash, only its log may have it."""
+        """For a lone member. Waits for the log to be replayed, because after a crash the entry may exist only there."""
         member = self.member
         while member.allows(Use.READ) and not member.is_current:  # noqa: ASYNC110 - once per start
             await trio.sleep(self.config.heartbeat_interval_s / 10)

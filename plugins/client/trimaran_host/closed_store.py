@@ -59,9 +59,10 @@ def closed_store(request: Request) -> str | None:
 
 def _newest_record(run: RunDirectory) -> Record:
     """Release 0.5 writes no record, but the terms of a shared store have most of it."""
-    record, terms = read_record(run.data_dir), read_terms(run) if run.terms.exists() else None
+    terms, path = read_terms(run) if run.terms.exists() else None, run.data_dir / FILE
     is_first_release = terms is not None and terms.digest == NO_DIGEST
-    if record and not (is_first_release and run.terms.stat().st_mtime > (run.data_dir / FILE).stat().st_mtime):
+    is_outdated = is_first_release and path.exists() and run.terms.stat().st_mtime > path.stat().st_mtime
+    if not is_outdated and (record := read_record(run.data_dir)):
         return record
     given: dict[str, Any] = {}
     options: dict[str, dict[str, Any]] = {}
@@ -70,6 +71,7 @@ def _newest_record(run: RunDirectory) -> Record:
         (options.setdefault(table, {}) if table else given)[option] = _value(text)
     if "observer.audit" in options:
         named = given.get("observers", ())
+        named = tuple(named.split(",")) if isinstance(named, str) else named
         given["observers"] = list(dict.fromkeys([*(named if isinstance(named, tuple) else [named]), "audit"]))
     record = make_record(given, options, has_network=any(name.startswith("listen_") for name in given))
     if terms is None:  # nothing is known about the program's checks

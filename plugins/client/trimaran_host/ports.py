@@ -26,8 +26,10 @@ def check_new_ports(run: RunDirectory, config: NodeConfig, running: Terms) -> No
     """Raises FrontendError."""
     if (held := _held_ports(run, running)) is not None:
         urls = [url for url in (*_frontend_urls(config), *config.listen_peer_urls) if _port(url) not in held]
-    else:  # the terms show whether it has listeners, except for those of an initial cluster
-        urls = [] if any("listen_" in name for name in running.settings) else _frontend_urls(config)
+    else:  # the terms have its URLs or a hash of them, except those of an initial cluster
+        known = "".join(text for name, text in running.settings.items() if "listen_" in name)
+        held = re.findall(r"([^:/']+)/?'", known)
+        urls = [] if "<hash" in known else [url for url in _frontend_urls(config) if _port(url) not in held]
     for url in sorted({url.replace("s://", "://", 1) for url in urls if url.startswith(("http", "unix"))}):
         try:
             for listener in open_listeners([url]):
@@ -52,5 +54,5 @@ def _frontend_urls(config: NodeConfig) -> list[str]:
 
 
 def _port(url: str) -> str:
-    """Or a socket's name. The rest is ignored, because an address has many spellings."""
+    """The URL's port or socket name. The host is ignored, because an address has many spellings."""
     return re.split("[:/]", url.rstrip("/"))[-1]

@@ -25,7 +25,7 @@ async def wait_for_rollback(run: RunDirectory, client: EmbeddedNode) -> None:
     """Returns once the terms and the data are those of release 0.5, because all clients are. The host must then stop."""
 
     def is_due() -> bool:
-        are_all_older = run.has_client_with(NO_DIGEST) and run.client_digests() == {NO_DIGEST}  # the first is cheaper
+        are_all_older = run.has_client_with(NO_DIGEST) and run.client_digests() == {NO_DIGEST}  # cheaper check first
         return are_all_older and read_terms(run).digest != NO_DIGEST
 
     member, is_own_downgrade = cast(Node, client.node).member, False

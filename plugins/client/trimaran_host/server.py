@@ -19,7 +19,7 @@ from trimaran_client.shared.settings import comparable
 from trimaran_client.shared.terms import Terms, write_terms
 from trimaran_host.sharing import sharing, wait_for_lock
 
-#: The interval at which a server looks for its run directory, and the time that it leaves for a removal to end.
+#: How often a server checks its run directory, and how long it waits for a removal to finish.
 _REMOVAL_S: Final = 1.0
 
 

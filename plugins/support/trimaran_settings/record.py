@@ -8,6 +8,7 @@ from __future__ import annotations
 import json
 import os
 from collections.abc import Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
@@ -83,7 +84,10 @@ def write_record(config: NodeConfig) -> None:
     if config.keeps_history or config.auto_compaction_retention:
         record.settings["auto_compaction_retention"] = "0"  # the program's next run applies its retention
     path, content = config.data_dir / FILE, _encoded(record._asdict())
-    if is_used(config.data_dir) and not (path.exists() and path.read_bytes() == content):
+    with suppress(OSError):  # a missing or unreadable file is replaced
+        if path.read_bytes() == content:
+            return
+    if is_used(config.data_dir):
         replace_file(path, content)
 
 
@@ -100,7 +104,9 @@ def void_record(data_dir: Path) -> None:
 def read_record(data_dir: Path) -> Record | None:
     """None if there is none. Raises ConfigError."""
     try:
-        found = json.loads((data_dir / FILE).read_bytes())
+        if not (content := (data_dir / FILE).read_bytes()):
+            raise ValueError("the program could not record its settings")
+        found = json.loads(content)
         return Record(dict(found["settings"]), list(found["incomplete"]), bool(found["has_network"]))
     except FileNotFoundError:
         return None

@@ -11,7 +11,7 @@
     guest-*     one for each command (guest.py)
     host.log    the output of a background host
     notices     see notices.py
-    ports       those on which the background host listens
+    ports       the ports that the background host listens on
 
 Invariant: a client's file gets its name only after it is locked, so one that is not locked has ended for good.
 Methods raise OSError.

@@ -112,13 +112,15 @@ def test_command_is_refused_if_the_last_settings_were_not_recorded(tmp_path, mon
     assert record.read_record(tmp_path).incomplete == []
 
 
-@pytest.mark.parametrize("observers", ["'other'", "'other','audit'", "rules.observe"])
+@pytest.mark.parametrize("observers", ["'other'", "'other','audit'", "'other,audit'", "rules.observe"])
 def test_audit_log_of_the_last_release_is_kept_beside_other_observers(tmp_path, observers):
     open_node_blocking(data_dir=tmp_path).close()
-    (tmp_path / "trimaran.settings").unlink()
+    record.void_record(tmp_path)
+    os.utime(tmp_path / record.FILE, (0, 0))  # from before a rollback
     (run := RunDirectory(tmp_path)).create()
     write_terms(run, Terms("0.5.0", {"observers": observers, "observer.audit.file": f"{tmp_path}/audit"}))
     assert guest_settings(run).config.observers.count("audit") == 1
+    assert ("other" in guest_settings(run).config.observers) == ("other" in observers)
 
 
 @pytest.mark.long
@@ -126,7 +128,10 @@ def test_hung_host_of_a_cancelled_command_exits(tmp_path):
     async def cancel_command():
         async with trio.open_nursery() as nursery:
             nursery.start_soon(Guest([str(data)]).__aenter__)
-            writers.append(await trio.open_file(data / "trimaran.settings", "w"))  # waits for the host to open it
+            with trio.fail_after(DEADLINE_S):  # it waits for the host to open the file
+                writers.append(
+                    await trio.to_thread.run_sync(open, data / "trimaran.settings", "w", abandon_on_cancel=True)
+                )
             nursery.cancel_scope.cancel()
 
     open_node_blocking(data_dir=(data := tmp_path / "data")).close()
@@ -134,7 +139,7 @@ def test_hung_host_of_a_cancelled_command_exits(tmp_path):
     os.mkfifo(data / "trimaran.settings")  # reading it blocks
     writers = []
     trio.run(cancel_command)
-    with writers[0].wrapped:
+    with writers[0]:
         until(lambda: not has_host(data))
 
 

@@ -24,10 +24,12 @@ from tests.plugins.client.shared.hosts import (
 from tests.plugins.tasks.backup.live import cli
 from tests.servers import free_port
 from trimaran import errors, open_store_blocking
+from trimaran.node import NodeConfig
 from trimaran_client.file_locks import is_locked
 from trimaran_client.shared import attachment
 from trimaran_client.shared.run_directory import RunDirectory
 from trimaran_client.shared.terms import NO_DIGEST, Terms, read_terms
+from trimaran_host.ports import check_new_ports
 
 OPENING = "store = trimaran.open_store_blocking('data', open_timeout_s=120)"
 
@@ -194,7 +196,7 @@ def test_rollback_is_cancelled_if_a_newer_process_joins(tmp_path):
             until(lambda: version() == "3.7.5")
             with run.add_client(read_terms(run).digest):
                 until(lambda: version() == "3.7.6")
-        assert len(hosts(tmp_path)) == 1
+                assert has_host(tmp_path)
 
 
 @pytest.mark.long
@@ -255,6 +257,15 @@ def test_only_storage_encryption_and_access_control_are_unsafe(names, is_unsafe)
     for name in names.split():
         terms = [Terms("0.6.0", common), Terms("0.6.0", common | {name: "1"})]
         assert [one.differences(other, ())[0].is_unsafe for one, other in (terms, terms[::-1])] == [is_unsafe] * 2
+
+
+def test_only_new_ports_are_checked_beside_a_host_of_the_last_release(tmp_path):
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        url = f"http://127.0.0.1:{taken.getsockname()[1]}"
+        check = partial(check_new_ports, RunDirectory(tmp_path), NodeConfig(listen_client_urls=[url]))
+        check(Terms("0.5.0", {"listen_client_urls": repr(url)}))
+        with pytest.raises(trimaran.StartupError, match="cannot listen"):
+            check(Terms("0.5.0", {"listen_client_urls": "'unix://other'"}))
 
 
 def test_copy_of_a_policy_in_another_folder_is_safe(tmp_path):

@@ -111,7 +111,7 @@ def test_history_that_ended_before_its_first_snapshot_is_skipped_with_a_warning(
 
 
 @pytest.mark.long
-def test_history_that_had_no_snapshot_for_long_is_not_skipped(settings, tmp_path):
+def test_history_that_had_no_snapshot_for_a_long_time_is_not_skipped(settings, tmp_path):
     container(settings)
     shifted("node.increment('runs'); archive(); offset = 3600; node.increment('runs')", settings)
     for file in [*tmp_path.glob("backup/002-*/*-snapshot-*"), *tmp_path.glob("backup/002-*/ages")]:
