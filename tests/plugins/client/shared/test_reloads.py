@@ -189,7 +189,7 @@ def test_rollback_is_cancelled_if_a_newer_process_joins(tmp_path):
         return reader.maintenance.status().storage_version
 
     run = RunDirectory(tmp_path)
-    with open_store_blocking(tmp_path) as new, trimaran.connect_blocking(str(tmp_path)) as reader:
+    with open_store_blocking(tmp_path) as new, trimaran.connect_blocking(str(tmp_path)) as reader:  # noqa: SIM117
         # The lock keeps the host from completing the rollback.
         with until(lambda: run.try_lock(run.join_lock)), run.add_client(NO_DIGEST):
             new.close()
