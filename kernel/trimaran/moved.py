@@ -1,6 +1,6 @@
 """Keeps the modules and names of earlier releases importable. moved.txt lists them.
 
-`import trimaran.client.recipes.queue` returns the module trimaran_client.recipes.queue itself, so an error class is the
+`import trimaran.client.recipes.queue` returns the module trimaran_client.queues.queue itself, so an error class is the
 same under both names.
 """
 

@@ -16,7 +16,7 @@ def main():
     import trimaran
     from tests import servers
     from trimaran import Put, recipes
-    from trimaran_client.recipes.job_keys import QueueKeys
+    from trimaran_client.queues.job_keys import QueueKeys
 
     def fill(count, op):
         for first in range(0, count, 100):

@@ -53,10 +53,11 @@ undo/                  `client.history` and `client.revert`
 base_client.py         all of these as methods
 
 locks/                 sessions, locks, semaphores and elections
+queues/                queues and work queues
 following/             local state that a watch keeps up to date
 typed.py               `client.typed`
 client.py              `Client` and `Session`
-recipes/               queues, barriers, caches and the other recipes
+recipes/               barriers, caches and the other recipes
 
 opening.py             `async with` or `await`, for any client
 remote/                `connect`: the network

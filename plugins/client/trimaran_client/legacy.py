@@ -12,7 +12,7 @@ import anyio
 
 from trimaran_client.client import Client
 from trimaran_client.locks.deadline import waiting_for, waiting_until
-from trimaran_client.recipes.taking import QueuedValues
+from trimaran_client.queues.taking import QueuedValues
 from trimaran_client.requests import SortBy
 from trimaran_client.threads.portal import Portal
 from trimaran_client.timeouts import CLEAN_UP_S

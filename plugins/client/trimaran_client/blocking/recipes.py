@@ -21,16 +21,16 @@ from trimaran_client.blocking.callbacks import call_with
 from trimaran_client.blocking.client import BlockingClient
 from trimaran_client.blocking.sessions import BlockingSession, ClaimAdapter
 from trimaran_client.blocking.waiting import call_in
+from trimaran_client.queues.job import Job
+from trimaran_client.queues.priority_queue import PriorityQueue
+from trimaran_client.queues.queue import Queue
+from trimaran_client.queues.work_queue import JOB_TTL_S, WorkQueue
 from trimaran_client.recipes.barrier import Barrier
 from trimaran_client.recipes.double_barrier import DoubleBarrier
-from trimaran_client.recipes.job import Job
 from trimaran_client.recipes.ordering import ordered
-from trimaran_client.recipes.priority_queue import PriorityQueue
-from trimaran_client.recipes.queue import Queue
 from trimaran_client.recipes.snapshot import SavedSnapshot, SnapshotEncoder, SnapshotProgress, save_snapshot
 from trimaran_client.recipes.tracing import traced
 from trimaran_client.recipes.transactional import ATTEMPTS_MAX, Isolation, Transaction, stm
-from trimaran_client.recipes.work_queue import JOB_TTL_S, WorkQueue
 from trimaran_client.requests import KeyLike
 
 if TYPE_CHECKING:

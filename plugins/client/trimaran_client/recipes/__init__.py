@@ -8,12 +8,6 @@ classes are here for annotations and `except`.
 rwmutex.py          a lock for many readers or one writer
 barrier.py          clients wait while a key exists
 double_barrier.py   clients enter and leave together
-taking.py           takes the first value of a queue, or puts it back
-queue.py            a queue
-priority_queue.py   a queue with priorities
-job_keys.py         where a work queue keeps its jobs
-job.py              a job that a consumer holds
-work_queue.py       delivers each job at least once
 transactional.py    `stm`
 ordering.py         reads that never go back in time
 mirror.py           follows a prefix, and copies it to another store

@@ -32,6 +32,13 @@ from trimaran_client.locks.election import LeadershipLost as LeadershipLost
 from trimaran_client.locks.mutex import LockLost as LockLost
 from trimaran_client.locks.mutex import Mutex as Mutex
 from trimaran_client.locks.session import SessionLost as SessionLost
+from trimaran_client.queues.job import Job as Job
+from trimaran_client.queues.job import JobLost as JobLost
+from trimaran_client.queues.priority_queue import PriorityQueue as PriorityQueue
+from trimaran_client.queues.queue import Queue as Queue
+from trimaran_client.queues.queue import QueueEmpty as QueueEmpty
+from trimaran_client.queues.work_queue import DeadLetter as DeadLetter
+from trimaran_client.queues.work_queue import WorkQueue as WorkQueue
 from trimaran_client.recipes.barrier import Barrier as Barrier
 from trimaran_client.recipes.barrier import BarrierHeld as BarrierHeld
 from trimaran_client.recipes.cache import Cache as Cache
@@ -40,8 +47,6 @@ from trimaran_client.recipes.cache import Peek as Peek
 from trimaran_client.recipes.double_barrier import BarrierFull as BarrierFull
 from trimaran_client.recipes.double_barrier import DoubleBarrier as DoubleBarrier
 from trimaran_client.recipes.double_barrier import PlaceLost as PlaceLost
-from trimaran_client.recipes.job import Job as Job
-from trimaran_client.recipes.job import JobLost as JobLost
 from trimaran_client.recipes.leasing_kv import LeasingClient as LeasingClient
 from trimaran_client.recipes.leasing_kv import leasing as leasing
 from trimaran_client.recipes.mirror import Copy as Copy
@@ -55,9 +60,6 @@ from trimaran_client.recipes.naming import EndpointManager as EndpointManager
 from trimaran_client.recipes.naming import Resolver as Resolver
 from trimaran_client.recipes.ordering import OrderingViolation as OrderingViolation
 from trimaran_client.recipes.ordering import ordered as ordered
-from trimaran_client.recipes.priority_queue import PriorityQueue as PriorityQueue
-from trimaran_client.recipes.queue import Queue as Queue
-from trimaran_client.recipes.queue import QueueEmpty as QueueEmpty
 from trimaran_client.recipes.rwmutex import RWMutex as RWMutex
 from trimaran_client.recipes.snapshot import SavedSnapshot as SavedSnapshot
 from trimaran_client.recipes.snapshot import SnapshotIncomplete as SnapshotIncomplete
@@ -68,8 +70,6 @@ from trimaran_client.recipes.transactional import Isolation as Isolation
 from trimaran_client.recipes.transactional import TooManyConflicts as TooManyConflicts
 from trimaran_client.recipes.transactional import Transaction as Transaction
 from trimaran_client.recipes.transactional import stm as stm
-from trimaran_client.recipes.work_queue import DeadLetter as DeadLetter
-from trimaran_client.recipes.work_queue import WorkQueue as WorkQueue
 from trimaran_tools.snapshot_file import RestoreError as RestoreError
 from trimaran_tools.snapshot_file import SnapshotStatus as SnapshotStatus
 from trimaran_tools.snapshot_file import snapshot_status as snapshot_status

@@ -10,6 +10,8 @@ import pytest
 
 from tests.plugins.client.ends import SOON_S, End
 from trimaran_client import Client
+from trimaran_client.queues.priority_queue import PriorityQueue
+from trimaran_client.queues.queue import Queue
 from trimaran_client.recipes.barrier import Barrier
 from trimaran_client.recipes.cache import Cache
 from trimaran_client.recipes.double_barrier import DoubleBarrier
@@ -17,8 +19,6 @@ from trimaran_client.recipes.leasing_kv import leasing
 from trimaran_client.recipes.mirror import Copy
 from trimaran_client.recipes.naming import Endpoint, EndpointManager
 from trimaran_client.recipes.ordering import ordered
-from trimaran_client.recipes.priority_queue import PriorityQueue
-from trimaran_client.recipes.queue import Queue
 from trimaran_client.recipes.rwmutex import RWMutex
 from trimaran_client.recipes.transactional import Transaction, stm
 

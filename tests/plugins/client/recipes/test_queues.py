@@ -12,8 +12,8 @@ import pytest
 from tests.plugins.client.ends import SOON_S, End
 from tests.plugins.client.recipes.several import client_of, clients, keys
 from trimaran_client import Client
-from trimaran_client.recipes.priority_queue import PriorityQueue
-from trimaran_client.recipes.queue import Queue, QueueEmpty
+from trimaran_client.queues.priority_queue import PriorityQueue
+from trimaran_client.queues.queue import Queue, QueueEmpty
 
 pytestmark = pytest.mark.anyio
 

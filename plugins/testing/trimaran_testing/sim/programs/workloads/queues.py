@@ -6,10 +6,10 @@ from collections import Counter
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from trimaran_client.recipes.job import Job
-from trimaran_client.recipes.priority_queue import PriorityQueue
-from trimaran_client.recipes.queue import Queue, QueueEmpty
-from trimaran_client.recipes.work_queue import WorkQueue
+from trimaran_client.queues.job import Job
+from trimaran_client.queues.priority_queue import PriorityQueue
+from trimaran_client.queues.queue import Queue, QueueEmpty
+from trimaran_client.queues.work_queue import WorkQueue
 from trimaran_client.requests import Put
 from trimaran_testing.sim.programs.program import Program
 from trimaran_testing.sim.programs.tasks import TaskGroup, open_task_group

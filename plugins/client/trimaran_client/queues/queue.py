@@ -9,10 +9,10 @@ from __future__ import annotations
 
 from datetime import timedelta
 
-from trimaran_client.client import Client
+from trimaran_client.base_client import BaseClient
 from trimaran_client.durations import seconds
-from trimaran_client.recipes.taking import QueuedValues
-from trimaran_client.recipes.taking import QueueEmpty as QueueEmpty
+from trimaran_client.queues.taking import QueuedValues
+from trimaran_client.queues.taking import QueueEmpty as QueueEmpty
 from trimaran_client.requests import Key, KeyLike, Put, encode_key
 from trimaran_client.system import SYSTEM
 from trimaran_client.timeouts import one_call
@@ -21,7 +21,7 @@ from trimaran_client.timeouts import one_call
 class Queue:
     """First in, first out: `await queue.enqueue(b"job")`, `job = await queue.dequeue()`."""
 
-    def __init__(self, client: Client, name: KeyLike) -> None:
+    def __init__(self, client: BaseClient, name: KeyLike) -> None:
         self._client = client
         self._prefix = encode_key(name)
         self._values = QueuedValues(client, self._prefix + b"/", "mod_revision")

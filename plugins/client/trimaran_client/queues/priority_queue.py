@@ -11,9 +11,9 @@ from __future__ import annotations
 
 from datetime import timedelta
 
-from trimaran_client.client import Client
+from trimaran_client.base_client import BaseClient
 from trimaran_client.durations import seconds
-from trimaran_client.recipes.taking import QueuedValues
+from trimaran_client.queues.taking import QueuedValues
 from trimaran_client.requests import Get, Key, KeyLike, Put, encode_key, prefix_bounds
 from trimaran_client.timeouts import one_call
 
@@ -24,7 +24,7 @@ PRIORITY_MAX = 2**16 - 1
 class PriorityQueue:
     """`await queue.enqueue(b"job", priority=5)`, `job = await queue.dequeue()`."""
 
-    def __init__(self, client: Client, name: KeyLike) -> None:
+    def __init__(self, client: BaseClient, name: KeyLike) -> None:
         self._client = client
         self._prefix = encode_key(name) + b"/"
         self._values = QueuedValues(client, self._prefix, "key")

@@ -13,7 +13,7 @@ import anyio
 import anyio.lowlevel
 
 from trimaran.api.errors import ApiError, DeadlineExceeded
-from trimaran_client.client import Client
+from trimaran_client.base_client import BaseClient
 from trimaran_client.detached import check_not_abandoned, clean_up, detached, start_clean_up, undo_if_missed
 from trimaran_client.locks.deadline import responding_within, wait_end
 from trimaran_client.locks.waiting import read_again, until_put_under
@@ -35,7 +35,7 @@ class _QueueUnread(QueueEmpty, DeadlineExceeded):
 class QueuedValues:
     """The keys under `prefix`, sorted `by`."""
 
-    def __init__(self, client: Client, prefix: bytes, by: SortBy) -> None:
+    def __init__(self, client: BaseClient, prefix: bytes, by: SortBy) -> None:
         self._client = client
         self._prefix = prefix
         self._first = Get(*prefix_bounds(prefix), limit=1, sort_by=by)

@@ -16,7 +16,7 @@ from trimaran_client.locks.claim import Claim
 from trimaran_client.locks.session import BaseSession
 from trimaran_client.log_relay import LOG
 from trimaran_client.outage import is_outage, retry_during_outage
-from trimaran_client.recipes.job_keys import QueueKeys, RetryPolicy
+from trimaran_client.queues.job_keys import QueueKeys, RetryPolicy
 from trimaran_client.requests import Compare, Delete, Get, Key, Op, Put, Txn
 from trimaran_client.system import SYSTEM
 from trimaran_client.timeouts import one_call

@@ -21,16 +21,15 @@ import anyio
 import anyio.lowlevel
 
 from trimaran.api.errors import ApiError, LeaseNotFound
-from trimaran_client.client import Client, Session
 from trimaran_client.detached import Missed, check_not_abandoned, clean_up, detached, start_clean_up
 from trimaran_client.durations import seconds, whole_seconds
 from trimaran_client.lifetime import Lifetime
 from trimaran_client.locks.deadline import responding_within
-from trimaran_client.locks.session import BaseSession
+from trimaran_client.locks.session import BaseSession, SessionClient
 from trimaran_client.outage import is_outage, retry_during_outage
-from trimaran_client.recipes.job import Job, claim_job, uncount_attempt
-from trimaran_client.recipes.job_keys import CLOCK_SKEW_S, QueueKeys, RetryPolicy, Waiting
-from trimaran_client.recipes.queue import QueueEmpty
+from trimaran_client.queues.job import Job, claim_job, uncount_attempt
+from trimaran_client.queues.job_keys import CLOCK_SKEW_S, QueueKeys, RetryPolicy, Waiting
+from trimaran_client.queues.queue import QueueEmpty
 from trimaran_client.requests import Delete, Get, Key, KeyLike, Put, encode_key, prefix_bounds
 from trimaran_client.system import SYSTEM
 from trimaran_client.timeouts import CLEAN_UP_S, GRACE_S, left_s, one_call, shared_deadline
@@ -61,7 +60,7 @@ class WorkQueue:
 
     def __init__(
         self,
-        client: Client,
+        client: SessionClient,
         name: KeyLike,
         *,
         ttl_s: int | timedelta = JOB_TTL_S,
@@ -153,7 +152,7 @@ def _new_id() -> str:
     return f"{SYSTEM.unix_time_ns():020}-{SYSTEM.random.getrandbits(32):08x}"
 
 
-async def _read(client: Client, requests: list[Get]) -> tuple[RangePage, ...]:
+async def _read(client: SessionClient, requests: list[Get]) -> tuple[RangePage, ...]:
     """At one revision, so that a job that moves is seen once."""
     return cast(tuple[RangePage, ...], (await client.txn(success=requests)).results)
 
@@ -172,7 +171,7 @@ class Delivery:
     _job: Job
 
     def __init__(
-        self, client: Client, keys: QueueKeys, policy: RetryPolicy, ttl_s: int, timeout_s: float | None
+        self, client: SessionClient, keys: QueueKeys, policy: RetryPolicy, ttl_s: int, timeout_s: float | None
     ) -> None:
         self._client = client
         self._keys = keys
@@ -248,7 +247,7 @@ class Delivery:
 
     async def _claim_one(self, free: list[Waiting]) -> Job | None:
         """None if other consumers have taken them all."""
-        session, job_id = Session(self._client, ttl_s=self._ttl_s), None
+        session, job_id = self._client.session(ttl_s=self._ttl_s), None
         with suppress(LeaseNotFound):  # it has expired already: the caller starts over
             await session.__aenter__()
             try:

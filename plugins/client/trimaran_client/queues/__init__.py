@@ -1,0 +1,9 @@
+"""Queues of values, and work queues.
+
+taking.py          takes the first value of a queue, or puts it back
+queue.py           a queue
+priority_queue.py  a queue with priorities
+job_keys.py        where a work queue keeps its jobs
+job.py             a job that a consumer holds
+work_queue.py      delivers each job at least once
+"""
