@@ -10,6 +10,7 @@ values_cluster.py      members
 values_maintenance.py  alarms, statuses and hashes
 wire.py                between those and the API's messages
 errors.py              all errors, by their public names
+kinds.py               rejects a blocking client in an async recipe
 durations.py           seconds or a timedelta
 batching.py            divides operations into transactions
 aliases.py             lets a pydantic model read what it writes
@@ -28,6 +29,7 @@ asyncio_tasks.py       background tasks under asyncio
 system_tasks.py        background tasks under trio
 tasks.py               the background tasks of an object
 timeouts.py            the deadline of a call
+workers.py             stops periodic jobs before their client closes
 detached.py            interrupted calls, and clean-ups
 threads/               runs a client in a thread of its own
 
@@ -54,6 +56,7 @@ base_client.py         all of these as methods
 
 locks/                 sessions, locks, semaphores and elections
 queues/                queues and work queues
+periodic/              periodic jobs
 following/             local state that a watch keeps up to date
 typed.py               `client.typed`
 client.py              `Client` and `Session`

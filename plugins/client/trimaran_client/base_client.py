@@ -20,6 +20,7 @@ from trimaran_client.auth import Auth
 from trimaran_client.backend import Backend
 from trimaran_client.cluster import Cluster
 from trimaran_client.counting import Counters
+from trimaran_client.detached import check_may_close
 from trimaran_client.durations import whole_seconds
 from trimaran_client.expiring import ExpiringPuts, checked_ttl
 from trimaran_client.expiring_rpc import ExpiringPut
@@ -79,6 +80,7 @@ class BaseClient:
             raise RuntimeError(
                 "aclose() is not supported here: this client closes with its `async with` block or its parent client"
             )
+        check_may_close(self.backend)
         await self.closing()
 
     @property

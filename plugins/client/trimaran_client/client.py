@@ -5,17 +5,24 @@ They share a module because each refers to the other.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextlib import nullcontext
 from datetime import timedelta
 from types import EllipsisType
-from typing import TypeVar
+from typing import TypeVar, Unpack
 
 from trimaran_client.codec import Codec
 from trimaran_client.locks.election import Election
-from trimaran_client.locks.mutex import Mutex, OwnSessionMutex
+from trimaran_client.locks.lock import Lock
+from trimaran_client.locks.mutex import Mutex
 from trimaran_client.locks.semaphore import Permit
 from trimaran_client.locks.session import TTL_S, BaseSession, SessionClient
 from trimaran_client.namespace import NamespaceBackend
+from trimaran_client.periodic.job import PeriodicJob
+from trimaran_client.periodic.schedule import NextTime
+from trimaran_client.queues.priority_queue import PriorityQueue
+from trimaran_client.queues.queue import Queue
+from trimaran_client.queues.work_queue import WorkQueue, WorkQueueOptions
 from trimaran_client.requests import KeyLike
 from trimaran_client.typed import CodecView
 
@@ -56,13 +63,19 @@ class Client(SessionClient):
         return Session(self, ttl_s=ttl_s, lease_id=lease_id)
 
     def lock(
-        self, name: KeyLike, *, ttl_s: int | timedelta = TTL_S, timeout_s: float | timedelta | None = None
-    ) -> OwnSessionMutex:
-        """A lock with its own session: `async with client.lock("jobs") as lock:`.
+        self,
+        name: KeyLike,
+        *,
+        ttl_s: int | timedelta = TTL_S,
+        timeout_s: float | timedelta | None = None,
+        label: str | None = None,
+    ) -> Lock:
+        """A reusable lock: `async with client.lock("jobs") as lock:`, or as a decorator.
 
-        Raises TimeoutError after `timeout_s`; with 0, it tries once.
+        Entering raises TimeoutError after `timeout_s`; with 0, it tries once. Others see the holder's `label`, which
+        defaults to "{host}:{process ID}".
         """
-        return OwnSessionMutex(self, name, ttl_s=ttl_s, timeout_s=timeout_s)
+        return Lock(self, name, ttl_s=ttl_s, timeout_s=timeout_s, label=label)
 
     def semaphore(
         self, name: KeyLike, limit: int, *, ttl_s: int | timedelta = TTL_S, timeout_s: float | timedelta | None = None
@@ -76,6 +89,41 @@ class Client(SessionClient):
     def election(self, name: KeyLike) -> Election:
         """An election, to campaign or observe: `async with client.election("db").campaign(b"me") as leadership:`."""
         return Election(self, name)
+
+    def periodic(
+        self,
+        name: KeyLike,
+        every: float | timedelta | NextTime,
+        function: Callable[..., object] | None = None,
+        *,
+        ttl_s: int | timedelta = TTL_S,
+        label: str | None = None,
+    ) -> PeriodicJob:
+        """Run `function` once in each period, on one of the workers that make this call. Without it, returns a decorator.
+
+        Args:
+            name: identifies the job across processes and deployments.
+            every: an interval, or a function that takes a time in UTC and returns the next scheduled time after it.
+            function: ordinary or async. It takes no argument, or its `Run`.
+            ttl_s: that of the lock that each run holds.
+            label: as for a lock.
+        """
+        job = PeriodicJob(self, name, every, ttl_s=ttl_s, label=label)
+        if function is not None:
+            job.start(function)
+        return job
+
+    def queue(self, name: KeyLike) -> Queue:
+        """A first-in, first-out queue. A value is lost if its consumer dies: for jobs, use `work_queue`."""
+        return Queue(self, name)
+
+    def priority_queue(self, name: KeyLike) -> PriorityQueue:
+        """Like `queue`, with priorities."""
+        return PriorityQueue(self, name)
+
+    def work_queue(self, name: KeyLike, **options: Unpack[WorkQueueOptions]) -> WorkQueue:
+        """A queue that delivers each job at least once. The options are those of `WorkQueue`."""
+        return WorkQueue(self, name, **options)
 
 
 class Session(BaseSession):
@@ -91,9 +139,9 @@ class Session(BaseSession):
     #: Raises ForkedClient in a forked child, so that the child cannot release its parent's locks.
     client: Client
 
-    def lock(self, name: KeyLike) -> Mutex:
+    def lock(self, name: KeyLike, *, label: str | None = None) -> Mutex:
         """A lock for this session: `async with session.lock("jobs"):`, or `acquire` and `release`."""
-        return Mutex(self, name)
+        return Mutex(self, name, label=label)
 
     def semaphore(self, name: KeyLike, limit: int, *, timeout_s: float | timedelta | None = None) -> Permit:
         """One of `limit` permits, for a block: `async with session.semaphore("exports", 3):`. A session may hold several."""

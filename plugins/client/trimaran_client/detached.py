@@ -33,6 +33,7 @@ from trimaran_client.closed import ClientClosed, running_loop
 from trimaran_client.log_relay import LOG
 from trimaran_client.tasks import spawn, wait_uninterrupted
 from trimaran_client.timeouts import CLEAN_UP_S, GRACE_S, TIMEOUT_S, TIMER_SLACK_S, CallTimeout, ending_at, limit_s
+from trimaran_client.workers import Workers
 
 T = TypeVar("T")
 
@@ -105,9 +106,16 @@ class DetachedCalls:
         self.by_subject: dict[Hashable, list[_Task[Any]]] = {}
         #: For each loop in which the client is closing: when its tasks are cancelled, including those that start meanwhile.
         self.closing_at: dict[object, float] = {}
+        self.workers = Workers()
 
     async def finish(self, *, wait: bool) -> None:
-        """End the tasks of this loop. A cancellation of the caller does not shorten their time."""
+        """End the workers and tasks of this loop. A cancellation of the caller does not shorten the tasks' time."""
+        try:
+            await self.workers.finish(wait=wait)
+        finally:
+            await self._finish_tasks(wait=wait)
+
+    async def _finish_tasks(self, *, wait: bool) -> None:
         if not self._own():
             return
         ends_at = self.closing_at[running_loop()] = anyio.current_time() + (CLEAN_UP_S if wait else 0)
@@ -273,6 +281,12 @@ def _is_unwinding() -> bool:
     """Whether this task is handling a cancellation by asyncio, which is raised only once."""
     task = asyncio._get_running_loop() and asyncio.current_task()
     return bool(task and task.cancelling()) and isinstance(sys.exception(), asyncio.CancelledError)
+
+
+def check_may_close(backend: Owner) -> None:
+    """Raises RuntimeError in a periodic job of this client."""
+    if backend.detached_calls is not None:
+        backend.detached_calls.workers.check_not_inside()
 
 
 async def finish_detached(backend: Owner, *, wait: bool = True) -> None:

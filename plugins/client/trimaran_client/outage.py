@@ -20,18 +20,18 @@ RETRY_S: Final = 0.5
 
 
 def is_outage(backend: Backend, error: ApiError) -> bool:
-    return not _is_closed(backend, error) and error.code in (StatusCode.UNAVAILABLE, StatusCode.DEADLINE_EXCEEDED)
+    return not is_closed(backend, error) and error.code in (StatusCode.UNAVAILABLE, StatusCode.DEADLINE_EXCEEDED)
 
 
 def is_inconclusive(backend: Backend, error: ApiError) -> bool:
     """Whether a clean-up that failed with this error should be repeated: it may succeed, or may still be applied."""
-    if _is_closed(backend, error):
+    if is_closed(backend, error):
         return False
     was_cut_off = not error.retry_safe and (isinstance(error, StatusError) or error.code is StatusCode.CANCELLED)
     return was_cut_off or is_outage(backend, error) or isinstance(error, RequestTooManyRequests)
 
 
-def _is_closed(backend: Backend, error: ApiError) -> bool:
+def is_closed(backend: Backend, error: ApiError) -> bool:
     """A server that stops may come back, but a closed client or a stopped embedded node does not."""
     return isinstance(error, ClientClosed) or (isinstance(error, Stopped) and not backend.endpoints)
 

@@ -7,6 +7,7 @@ must not read the time, draw a random number or create a socket in any other way
 from __future__ import annotations
 
 import itertools
+import os
 import random
 import socket
 import time
@@ -31,6 +32,10 @@ def _open_socket(family: int) -> socket.socket:
     return socket.socket(family, socket.SOCK_STREAM)
 
 
+def _process_label() -> str:
+    return f"{socket.gethostname()}:{os.getpid()}"
+
+
 @dataclass
 class System:
     """The defaults are the real ones. Any thread may use them."""
@@ -44,6 +49,7 @@ class System:
     #: Numbers that this process has not used before.
     serial_numbers: Iterator[int] = field(default_factory=itertools.count)
     open_socket: Callable[[int], socket.socket] = _open_socket
+    process_label: Callable[[], str] = _process_label
 
     def unix_time(self) -> float:
         return self.unix_time_ns() / 1e9

@@ -17,6 +17,7 @@ from tests.servers import child_environment
 from trimaran import recipes
 from trimaran.api import messages as pb
 from trimaran_client import JSON, NotOpen
+from trimaran_client.locks.mutex import OwnSessionMutex
 from trimaran_client.tasks import Tasks
 
 pytestmark = pytest.mark.anyio
@@ -46,7 +47,8 @@ OBJECTS = {
     "Revert": (lambda c, s, k: c.revert(k, source=[]), lambda r: list(r.steps())),
     "Session": (lambda c, s, k: c.session(), check, lambda s: s.cancel_on_loss(), lambda s: s.restart()),
     "Mutex": (lambda c, s, k: s.lock(k), check, attribute("held")),
-    "OwnSessionMutex": (lambda c, s, k: c.lock(k), check),
+    "OwnSessionMutex": (lambda c, s, k: OwnSessionMutex(c, k), check),
+    "Lock": (lambda c, s, k: c.lock(k), check),
     "Campaign": (lambda c, s, k: c.election(k).campaign(b"me"), check, lambda each: each.cancel_on_loss()),
     "Hold": (lambda c, s, k: recipes.RWMutex(s, k).write(), check),
     "Permit": (lambda c, s, k: c.semaphore(k, 2), check),
@@ -63,7 +65,7 @@ OBJECTS = {
     "LeasingClient": (lambda c, s, k: recipes.leasing(c, k + "/_leasing/"), lambda c: c.get_prefix("none")),
 }
 #: Their blocks give another object, so they cannot be used before they are entered.
-GIVE_ANOTHER = {"OwnSessionMutex", "Campaign", "Hold", "Permit", "Delivery"}
+GIVE_ANOTHER = {"OwnSessionMutex", "Lock", "Campaign", "Hold", "Permit", "Delivery"}
 
 
 def test_table_has_every_async_context_manager():
@@ -116,8 +118,9 @@ async def test_object_works_only_while_open_and_closes_in_another_task(end, name
             await client.put(key, b"2")
             for how in uses:
                 await use(how, given)
-            with pytest.raises(RuntimeError):
-                await manager.__aenter__()
+            if name != "Lock":  # other tasks wait for it
+                with pytest.raises(RuntimeError):
+                    await manager.__aenter__()
             await in_own_task(manager.__aexit__, None, None, None)
             await assert_not_open(uses, given)
             assert [kv.name for kv in await client.get_prefix(key)] == [key]

@@ -16,8 +16,11 @@ typed.py           the typed view
 operating.py       `cluster`, `maintenance` and `auth`
 undoing.py         histories and reverts
 sessions.py        sessions, locks and elections
+lock.py            `client.lock`
+queues.py          queues and work queues
+periodic.py        periodic jobs
 client.py          `BlockingClient`
-recipes.py         barriers, queues, `stm` and snapshots
+recipes.py         barriers, `stm` and snapshots
 prefix_recipes.py  mirrors, naming, caches and leasing
 opening.py         `connect_blocking`
 """

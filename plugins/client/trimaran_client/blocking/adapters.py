@@ -25,6 +25,7 @@ from trimaran_client.blocking.pulling import Pull
 from trimaran_client.blocking.waiting import call_in
 from trimaran_client.closed import ClientClosed
 from trimaran_client.durations import seconds
+from trimaran_client.kinds import ForThreads
 from trimaran_client.log_relay import LOG
 from trimaran_client.threads.portal import Portal
 
@@ -38,7 +39,7 @@ T = TypeVar("T")
 H = TypeVar("H", bound="Held")
 
 
-class Adapter(Generic[C_co]):
+class Adapter(ForThreads, Generic[C_co]):
     """`inner` is for use in the portal's thread only; this object can be used in any other thread."""
 
     def __init__(self, portal: Portal[Any], inner: C_co) -> None:

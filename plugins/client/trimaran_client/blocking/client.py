@@ -12,7 +12,7 @@ from datetime import timedelta
 from functools import partial
 from math import inf
 from types import EllipsisType, TracebackType
-from typing import Any, Concatenate, ParamSpec, Self, TypeVar, cast, overload
+from typing import Any, Concatenate, ParamSpec, Self, TypeVar, Unpack, cast, overload
 
 from google.protobuf.message import Message
 
@@ -24,8 +24,11 @@ from trimaran_client.blocking.adapters import Adapter, blocking, deriving, enter
 from trimaran_client.blocking.binding import Binding
 from trimaran_client.blocking.calling import BlockingBackend, BlockingResponses
 from trimaran_client.blocking.holding import Entering
+from trimaran_client.blocking.lock import BlockingLock
 from trimaran_client.blocking.operating import BlockingAuth, BlockingCluster, BlockingMaintenance
-from trimaran_client.blocking.sessions import BlockingClaim, BlockingElection, BlockingMutex, BlockingSession
+from trimaran_client.blocking.periodic import BlockingPeriodicJob
+from trimaran_client.blocking.queues import BlockingPriorityQueue, BlockingQueue, BlockingWorkQueue
+from trimaran_client.blocking.sessions import BlockingClaim, BlockingElection, BlockingSession
 from trimaran_client.blocking.typed import BlockingCodecView
 from trimaran_client.blocking.undoing import BlockingHistory, BlockingRevert
 from trimaran_client.blocking.waiting import call_in, may_be_lost
@@ -33,8 +36,12 @@ from trimaran_client.blocking.watching import BlockingHeldLease, BlockingScan, B
 from trimaran_client.client import Client
 from trimaran_client.codec import Codec
 from trimaran_client.counting import UncontendedCounters
+from trimaran_client.detached import check_may_close
 from trimaran_client.expiring_rpc import NeedsLoop
+from trimaran_client.locks.session import TTL_S
 from trimaran_client.namespace import NamespaceBackend
+from trimaran_client.periodic.schedule import NextTime
+from trimaran_client.queues.work_queue import WorkQueueOptions
 from trimaran_client.requests import Delete, Get, KeyLike, Op, Put, Txn, encode_key
 from trimaran_client.threads.portal import Portal
 from trimaran_client.timeouts import CallTimeout, ending_at
@@ -206,12 +213,53 @@ class BlockingClient(Adapter[Client]):
     # -- recipes; the others are in recipes.py
 
     session = entering(Client.session, BlockingSession)
-    lock = entering(Client.lock, BlockingMutex)
     semaphore = entering(Client.semaphore, BlockingClaim)
 
     def election(self, name: KeyLike) -> BlockingElection:
         """An election, to campaign or observe: `with client.election("db").campaign(b"me") as leadership:`."""
         return BlockingElection.of(self.binding.view(lambda client: client.election(name)))
+
+    def lock(
+        self,
+        name: KeyLike,
+        *,
+        ttl_s: int | timedelta = TTL_S,
+        timeout_s: float | timedelta | None = None,
+        label: str | None = None,
+    ) -> BlockingLock:
+        """Same as Client.lock: a lock for any number of threads and forked workers, in a `with` block or as a decorator."""
+        return BlockingLock.of(
+            self.binding.view(lambda client: client.lock(name, ttl_s=ttl_s, timeout_s=timeout_s, label=label))
+        )
+
+    def periodic(
+        self,
+        name: KeyLike,
+        every: float | timedelta | NextTime,
+        function: Callable[..., object] | None = None,
+        *,
+        ttl_s: int | timedelta = TTL_S,
+        label: str | None = None,
+    ) -> BlockingPeriodicJob:
+        """Same as Client.periodic: runs `function` once in each period, on one of the workers that make this call."""
+        job = BlockingPeriodicJob.of(
+            self.binding.view(lambda client: client.periodic(name, every, ttl_s=ttl_s, label=label))
+        )
+        if function is not None:
+            job.start(function)
+        return job
+
+    def queue(self, name: KeyLike) -> BlockingQueue:
+        """Same as Client.queue: first in, first out."""
+        return BlockingQueue(self, name)
+
+    def priority_queue(self, name: KeyLike) -> BlockingPriorityQueue:
+        """Like `queue`, with priorities."""
+        return BlockingPriorityQueue(self, name)
+
+    def work_queue(self, name: KeyLike, **options: Unpack[WorkQueueOptions]) -> BlockingWorkQueue:
+        """Same as Client.work_queue: delivers each job at least once."""
+        return BlockingWorkQueue(self, name, **options)
 
 
 class OpenClient(BlockingClient):
@@ -221,6 +269,7 @@ class OpenClient(BlockingClient):
         """Revokes the leases that it holds. Threads blocked in a call raise ClientClosed."""
         portal = self.binding.latest().portal
         portal.check_may_wait()
+        check_may_close(self.binding.latest().inner.backend)
         give_up_acquisitions(portal)
         portal.close_and_wait()
         if not portal.is_forked:

@@ -49,6 +49,7 @@ class EnteredBlock(Generic[C]):
         self._bound_exit: weakref.ref[Any] | None = None
         #: The program has not seen that it was entered.
         self.was_missed = False
+        self.is_abandoned = False
 
     def guard(self, bound_exit: weakref.ref[Any]) -> None:
         """Abandon the block when that object is released, unless `unguard` was called.
@@ -85,6 +86,7 @@ class EnteredBlock(Generic[C]):
 
     def abandon(self, _guard: object = None) -> None:
         """Exit the block as cancelled, unless it has ended. Does not wait."""
+        self.is_abandoned = True
         self._portal.abandon(self._call)
 
     async def _run(self) -> bool:
@@ -142,6 +144,14 @@ class BlockManager(Generic[B]):
     def _adapt(self, value: Any) -> B:
         raise NotImplementedError
 
+    def _keep(self, block: EnteredBlock[Any]) -> None:
+        self._block = block
+
+    def _take_kept(self) -> EnteredBlock[Any]:
+        block, self._block = self._block, None
+        assert block is not None, "exited without being entered"
+        return block
+
     def __enter__(self) -> B:
         bound, _statement.bound = _statement.bound, None
         block = self._new_block()
@@ -149,7 +159,7 @@ class BlockManager(Generic[B]):
             if bound is not None and bound[0] == id(self):
                 block.guard(bound[1])
             value = self._adapt(block.enter())
-            self._block = block
+            self._keep(block)
             return value  # noqa: TRY300  # an interruption may come here too
         except BaseException:
             block.was_missed = True
@@ -160,10 +170,8 @@ class BlockManager(Generic[B]):
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> bool | None:
-        block = self._block
-        assert block is not None, "exited without being entered"
+        block = self._take_kept()
         try:
-            self._block = None
             return block.leave((kind, error, trace))
         except BaseException:
             block.abandon()
@@ -175,7 +183,17 @@ class BlockManager(Generic[B]):
         __exit__ = _GuardedExit(__exit__)
 
 
-class Entering(BlockManager[B]):
+class GivingManager(BlockManager[B]):
+    """Its block gives another object, for which programs tend to mistake it."""
+
+    if not TYPE_CHECKING:  # a type checker would accept any name
+
+        def __getattr__(self, name: str) -> object:
+            hint = "use `with ... as value:` and access it on `value`"
+            raise AttributeError(f"this context manager has no attribute {name!r}: {hint}", name=name, obj=self)
+
+
+class Entering(GivingManager[B]):
     """A context manager that can be entered once. Exiting may block, for example until a lock is released."""
 
     def __init__(
@@ -191,18 +209,12 @@ class Entering(BlockManager[B]):
 
     def _new_block(self) -> EnteredBlock[Any]:
         if self._entered:
-            raise RuntimeError("this block was already entered: create a new one, as in `with client.lock(...)`")
+            raise RuntimeError("this block was already entered: create a new one, as in `with client.semaphore(...)`")
         self._entered = True
         return EnteredBlock(self._portal, self._make)
 
     def _adapt(self, value: Any) -> B:
         return self._adapter(self._portal, value)
-
-    if not TYPE_CHECKING:  # a type checker would accept any name
-
-        def __getattr__(self, name: str) -> object:
-            hint = "use `with ... as value:` and access it on `value`"
-            raise AttributeError(f"this context manager has no attribute {name!r}: {hint}", name=name, obj=self)
 
 
 class Losable(Protocol):

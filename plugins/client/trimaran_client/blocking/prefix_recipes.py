@@ -28,6 +28,7 @@ from trimaran_client.blocking.waiting import call_in
 from trimaran_client.blocking.watching import BlockingScan, BlockingWatch
 from trimaran_client.client import Client
 from trimaran_client.following.prefix_feed import PAGE_SIZE
+from trimaran_client.kinds import check_blocking
 from trimaran_client.locks.session import TTL_S
 from trimaran_client.recipes.cache import HISTORY, SIZE_BYTES_MAX, Cache
 from trimaran_client.recipes.leasing_kv import LeasingClient, leasing
@@ -46,6 +47,7 @@ class BlockingMirror(Adapter[Mirror]):
     def __init__(
         self, client: BlockingClient, prefix: KeyLike, *, revision: int = 0, page_size: int = PAGE_SIZE
     ) -> None:
+        check_blocking(client)
         super().__init__(client.portal, Mirror(client.inner, prefix, revision=revision, page_size=page_size))
 
     revision = Forwarded[int]()
@@ -68,6 +70,7 @@ class BlockingCopy(ContextAdapter[Copy], PullingAdapter[CopyProgress, Copy]):
         txn_ops_max: int = TXN_OPS_MAX,
         page_size: int = PAGE_SIZE,
     ) -> None:
+        check_blocking(source, destination)
         inner = Copy(
             source.inner,
             _as_destination(source, destination),
@@ -90,6 +93,7 @@ def copy_blocking(
     txn_ops_max: int = TXN_OPS_MAX,
 ) -> None:
     """The blocking form of `copy`. Runs until it is interrupted, or until one of the clients is closed."""
+    check_blocking(source, destination)
     to = _as_destination(source, destination)
     call = partial(copy, start_revision=start_revision, txn_ops_max=txn_ops_max)
     call_in(source.portal, call, source.inner, to, prefix, dest_prefix)
@@ -145,6 +149,7 @@ class BlockingResolver(ValueAdapter[dict[bytes, Endpoint], Resolver]):
 
 class BlockingEndpointManager(Adapter[EndpointManager]):
     def __init__(self, client: BlockingClient, target: str) -> None:
+        check_blocking(client)
         self.binding = client.binding.view(lambda inner: EndpointManager(inner, target))
         self.target = target
 
@@ -178,6 +183,7 @@ class BlockingCache(FollowerAdapter[Cache]):
         history: int = HISTORY,
         page_size: int = PAGE_SIZE,
     ) -> None:
+        check_blocking(client)
         make = partial(Cache, prefix=prefix, size_bytes_max=size_bytes_max, history=history, page_size=page_size)
         self.binding = FollowerBinding(client.binding, make)
 
@@ -223,4 +229,5 @@ def leasing_blocking(
     client: BlockingClient, prefix: KeyLike, *, ttl_s: int | timedelta = TTL_S
 ) -> Entering[BlockingLeasingClient]:
     """The blocking form of `leasing`. A read of an owned key calls into the client's thread but not the server."""
+    check_blocking(client)
     return Entering(client.portal, partial(leasing, client.inner, prefix, ttl_s=ttl_s), BlockingLeasingClient)

@@ -1,10 +1,8 @@
-"""Recipes for threads: barriers, queues, transactional memory, ordered reads, snapshots. Locks are in sessions.py."""
+"""Recipes for threads: barriers, transactional memory, ordered reads, snapshots. Locks are in sessions.py."""
 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable
-from datetime import timedelta
-from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar
 
@@ -12,19 +10,14 @@ from trimaran_client.blocking.acquiring import acquiring, releasing
 from trimaran_client.blocking.adapters import (
     Adapter,
     ContextAdapter,
-    Forwarded,
     blocking,
-    entering,
     on_thread,
 )
 from trimaran_client.blocking.callbacks import call_with
 from trimaran_client.blocking.client import BlockingClient
-from trimaran_client.blocking.sessions import BlockingSession, ClaimAdapter
+from trimaran_client.blocking.sessions import BlockingSession
 from trimaran_client.blocking.waiting import call_in
-from trimaran_client.queues.job import Job
-from trimaran_client.queues.priority_queue import PriorityQueue
-from trimaran_client.queues.queue import Queue
-from trimaran_client.queues.work_queue import JOB_TTL_S, WorkQueue
+from trimaran_client.kinds import check_blocking
 from trimaran_client.recipes.barrier import Barrier
 from trimaran_client.recipes.double_barrier import DoubleBarrier
 from trimaran_client.recipes.ordering import ordered
@@ -41,6 +34,7 @@ T = TypeVar("T")
 
 class BlockingBarrier(Adapter[Barrier]):
     def __init__(self, client: BlockingClient, name: KeyLike) -> None:
+        check_blocking(client)
         self.binding = client.binding.view(lambda inner: Barrier(inner, name))
 
     hold = acquiring(Barrier.hold)
@@ -52,72 +46,11 @@ class BlockingDoubleBarrier(ContextAdapter[DoubleBarrier], Adapter[DoubleBarrier
     """`with BlockingDoubleBarrier(session, "phase", count=3):`, or `enter` and `leave`."""
 
     def __init__(self, session: BlockingSession, name: KeyLike, count: int) -> None:
+        check_blocking(session)
         super().__init__(session.portal, DoubleBarrier(session.inner, name, count))
 
     enter = acquiring(DoubleBarrier.enter)
     leave = releasing(DoubleBarrier.leave, waits_for_others=True)
-
-
-class BlockingQueue(Adapter[Queue]):
-    def __init__(self, client: BlockingClient, name: KeyLike) -> None:
-        self.binding = client.binding.view(lambda inner: Queue(inner, name))
-
-    enqueue = blocking(Queue.enqueue)
-    dequeue = acquiring(Queue.dequeue)
-
-
-class BlockingPriorityQueue(Adapter[PriorityQueue]):
-    def __init__(self, client: BlockingClient, name: KeyLike) -> None:
-        self.binding = client.binding.view(lambda inner: PriorityQueue(inner, name))
-
-    enqueue = blocking(PriorityQueue.enqueue)
-    dequeue = acquiring(PriorityQueue.dequeue)
-
-
-class BlockingJob(ClaimAdapter[Job]):
-    """A job that this consumer holds; see `Job`."""
-
-    ack = blocking(Job.ack)
-    release = releasing(Job.release)
-    wait_lost = blocking(Job.wait_lost)
-    check = on_thread(Job.check)
-
-    id = Forwarded[str]()
-    value = Forwarded[bytes]()
-    attempt = Forwarded[int]()
-    is_settled = Forwarded[bool]()
-
-
-class BlockingWorkQueue(Adapter[WorkQueue]):
-    """`queue.enqueue(b"job")`, and `with queue.take() as job:` in any number of threads and processes."""
-
-    def __init__(
-        self,
-        client: BlockingClient,
-        name: KeyLike,
-        *,
-        ttl_s: int | timedelta = JOB_TTL_S,
-        retry_delay_s: float | timedelta | None = None,
-        retry_delay_max_s: float | timedelta | None = None,
-        attempts_max: int | None = None,
-    ) -> None:
-        make = partial(
-            WorkQueue,
-            name=name,
-            ttl_s=ttl_s,
-            retry_delay_s=retry_delay_s,
-            retry_delay_max_s=retry_delay_max_s,
-            attempts_max=attempts_max,
-        )
-        self.binding = client.binding.view(make)
-
-    enqueue = blocking(WorkQueue.enqueue)
-    enqueue_op = on_thread(WorkQueue.enqueue_op)
-    count = blocking(WorkQueue.count)
-    take = entering(WorkQueue.take, BlockingJob)
-    dead_letters = blocking(WorkQueue.dead_letters)
-    requeue = blocking(WorkQueue.requeue)
-    discard = blocking(WorkQueue.discard)
 
 
 class BlockingTransaction(Adapter[Transaction]):
@@ -136,6 +69,7 @@ def stm_blocking(
     attempts_max: int = ATTEMPTS_MAX,
 ) -> T:
     """The blocking form of `stm`. `function(txn)` runs in the calling thread, once for each attempt."""
+    check_blocking(client)
     keys = tuple(prefetch)
 
     async def run(attempt: Callable[[Transaction], Awaitable[T]]) -> T:
@@ -149,11 +83,13 @@ def stm_blocking(
 
 def ordered_blocking(client: BlockingClient) -> BlockingClient:
     """The blocking form of `ordered`: a client whose reads never return older state than earlier ones."""
+    check_blocking(client)
     return BlockingClient.of(client.binding.view(ordered))
 
 
 def traced_blocking(client: BlockingClient, provider: TracerProvider | None = None) -> BlockingClient:
     """The blocking form of `traced`: a client that creates an OpenTelemetry span for each call."""
+    check_blocking(client)
     return BlockingClient.of(client.binding.view(lambda inner: traced(inner, provider)))
 
 
@@ -166,6 +102,7 @@ def save_snapshot_blocking(
     encoder: SnapshotEncoder | None = None,
 ) -> SavedSnapshot:
     """The blocking form of `save_snapshot`. Other threads can read `progress`."""
+    check_blocking(client)
     return call_in(
         client.portal, save_snapshot, client.inner, path, endpoint=endpoint, progress=progress, encoder=encoder
     )

@@ -24,6 +24,7 @@ from trimaran_client.blocking.adapters import (
 )
 from trimaran_client.blocking.holding import Losable, cancelling_on_loss
 from trimaran_client.client import Session
+from trimaran_client.kinds import check_blocking
 from trimaran_client.locks.claim import Claim
 from trimaran_client.locks.election import Election, Leader, Leaders, Leadership
 from trimaran_client.locks.mutex import Mutex
@@ -135,6 +136,7 @@ class BlockingRWMutex(Adapter[RWMutex]):
     """`with rwmutex.read() as share:` or `with rwmutex.write() as lock:`, in any number of threads."""
 
     def __init__(self, session: BlockingSession, name: KeyLike) -> None:
+        check_blocking(session)
         super().__init__(session.portal, RWMutex(session.inner, name))
 
     read = entering(RWMutex.read, BlockingClaim)

@@ -7,7 +7,9 @@ waiting.py     waits until keys are deleted or put
 leftovers.py   deletes the keys that late requests create
 session.py     a renewed lease, with its claims
 claim.py       a key whose create revision is a place in a queue
-mutex.py       locks
+mutex.py       a session's locks
+uses.py        the open blocks of a reusable lock
+lock.py        `client.lock`
 semaphore.py   permits
 election.py    leaderships
 """

@@ -74,6 +74,7 @@ async def waiting_for(timeout_s: float | None, what: str, client: BaseClient, pr
 
 async def _holder(client: BaseClient, prefix: bytes) -> str:
     for first in await client.request(first_of(prefix)):
-        value = f" ({first.value.decode(errors='backslashreplace')})" if first.value else ""
+        label = first.value.decode(errors="backslashreplace")
+        value = f" ({label if label.isprintable() else ascii(label)})" if label else ""
         return f": lease {first.lease:x}{value} has held it since revision {first.create_revision}"
     return ""

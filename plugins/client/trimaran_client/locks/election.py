@@ -16,6 +16,7 @@ from types import TracebackType
 
 from trimaran.api.errors import Compacted, ElectionNoLeader, ElectionNotLeader, FutureRev
 from trimaran_client.durations import seconds, whole_seconds
+from trimaran_client.kinds import check_async
 from trimaran_client.locks.claim import Claim, Holder, enter
 from trimaran_client.locks.deadline import first_of, responding_within, waiting_for
 from trimaran_client.locks.session import TTL_S, BaseSession, SessionClient
@@ -50,6 +51,7 @@ class Election:
     """`async with client.election("db").campaign(b"me") as leadership:`; others call `leader()` or `observe()`."""
 
     def __init__(self, client: SessionClient, name: KeyLike, *, session: BaseSession | None = None) -> None:
+        check_async(client)
         self.client = client
         self.session = session
         self.prefix = encode_key(name) + b"/"

@@ -13,20 +13,28 @@ from __future__ import annotations
 
 from datetime import timedelta
 from types import TracebackType
-from typing import TYPE_CHECKING
 
 from trimaran.api.errors import ApiError
 from trimaran_client.detached import undo_if_missed
 from trimaran_client.durations import seconds
+from trimaran_client.kinds import check_async
 from trimaran_client.lifetime import NotOpen
 from trimaran_client.locks.claim import Claim, Holder, enter
 from trimaran_client.locks.deadline import responding_within, waiting_for
 from trimaran_client.locks.session import TTL_S, BaseSession, SessionClient
 from trimaran_client.requests import KeyLike, encode_key
+from trimaran_client.system import SYSTEM
 
 
 class LockLost(ApiError):
     """The lock was lost without `release`: its key was deleted, or its session was lost."""
+
+
+def encode_label(label: str | None) -> bytes:
+    """The value of a lock's key. By default, it names this host and process."""
+    if not isinstance(label, str | None):
+        raise TypeError(f"label must be a str, got {type(label).__name__}")
+    return (SYSTEM.process_label() if label is None else label).encode(errors="backslashreplace")
 
 
 class Mutex(Holder):
@@ -37,8 +45,10 @@ class Mutex(Holder):
     Not reentrant. Tasks that compete for a lock need a session each.
     """
 
-    def __init__(self, session: BaseSession, name: KeyLike) -> None:
+    def __init__(self, session: BaseSession, name: KeyLike, *, label: str | None = None) -> None:
+        check_async(session)
         self.session = session
+        self._label = encode_label(label)
         self._prefix = encode_key(name) + b"/"
         self._claim: Claim | None = None
 
@@ -66,7 +76,7 @@ class Mutex(Holder):
         self._check_not_held()
         what = f"{self._what} was not acquired"
         async with waiting_for(seconds(timeout_s), what, self.session.client, self._prefix) as ends_at:
-            entered = await enter(self.session, self._prefix, b"", LockLost, self._what)
+            entered = await enter(self.session, self._prefix, self._label, LockLost, self._what)
             assert entered is not None
             if entered.first.create_revision != entered.claim.create_revision:
                 try:
@@ -80,7 +90,7 @@ class Mutex(Holder):
     async def try_acquire(self) -> bool:
         """Whether the lock is held now. If another client holds it or waits for it, nothing is written."""
         self._check_not_held()
-        entered = await enter(self.session, self._prefix, b"", LockLost, self._what, only_first=True)
+        entered = await enter(self.session, self._prefix, self._label, LockLost, self._what, only_first=True)
         if entered is None:
             return False
         self._claim = entered.claim
@@ -133,7 +143,7 @@ class Mutex(Holder):
 
 
 class OwnSessionMutex:
-    """A lock with its own session, for one block: `async with client.lock("jobs") as lock:`.
+    """One use of a Lock (lock.py): a mutex with its own session, for one block.
 
     Exiting the block releases the lock and revokes the session's lease. Raises the same errors as `Mutex.acquire`.
     """
@@ -145,9 +155,10 @@ class OwnSessionMutex:
         *,
         ttl_s: int | timedelta = TTL_S,
         timeout_s: float | timedelta | None = None,
+        label: str | None = None,
     ) -> None:
         self._session = client.session(ttl_s=ttl_s)
-        self._mutex = Mutex(self._session, name)
+        self._mutex = Mutex(self._session, name, label=label)
         self._timeout_s = seconds(timeout_s)
 
     async def __aenter__(self) -> Mutex:
@@ -164,9 +175,3 @@ class OwnSessionMutex:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         await self._session.close_after(self._mutex.__aexit__(kind, error, trace), error)
-
-    if not TYPE_CHECKING:  # a type checker would accept any name
-
-        def __getattr__(self, name: str) -> object:
-            hint = "use `async with client.lock(...) as lock:`; `session.lock(...)` has acquire and release"
-            raise AttributeError(f"this context manager has no attribute {name!r}: {hint}", name=name, obj=self)

@@ -24,6 +24,7 @@ import anyio
 from trimaran.api.errors import ApiError, LeaseNotFound
 from trimaran_client.base_client import BaseClient
 from trimaran_client.detached import start_clean_up
+from trimaran_client.kinds import check_async
 from trimaran_client.leasing import HeldLease, LeaseLost
 from trimaran_client.lifetime import Lifetime
 from trimaran_client.locks.leftovers import Leftovers
@@ -55,6 +56,7 @@ class BaseSession:
     """The part of `Session` that locks and elections are built from."""
 
     def __init__(self, client: BaseClient, *, ttl_s: int | timedelta = TTL_S, lease_id: int = 0) -> None:
+        check_async(client)
         self._client = client
         self.orphaned = False
         self._lease = HeldLease(client.backend, ttl_s, lease_id, revoke=True, existing=lease_id != 0)

@@ -1,5 +1,6 @@
 """Queues of values, and work queues.
 
+oldest.py          finds the oldest value of a plain queue
 taking.py          takes the first value of a queue, or puts it back
 queue.py           a queue
 priority_queue.py  a queue with priorities

@@ -2,13 +2,14 @@
 
     {name}/jobs/{id}                    a new job. Its ID begins with the producer's time, which orders the keys.
     {name}/retries/{due}/{delay}/{id}   a job that was delivered before. Both times are in milliseconds.
+    {name}/delayed/{due}/{delay}/{id}   a new job with a delay. Kept apart, so that many of these cannot hide a retry.
     {name}/.dead/{id}                   a job that has used up its attempts.
     {name}/claims/{id}                  exists while a consumer has the job, on a lease that is only for this delivery.
     {name}/attempts/{id}                put with each claim, so its version, less its value if any, counts the deliveries.
 
 A dead letter that the server refuses to move is *parked*: it stays in its place, behind a lasting claim. The claim's
 value is that place without `{name}/`, which depends on the client's namespace.
-Invariant: until it is acknowledged, a job is in exactly one of the first three places.
+Invariant: until it is acknowledged, a job is in exactly one of the first four places.
 """
 
 from __future__ import annotations
@@ -22,8 +23,12 @@ from trimaran_client.values import KeyValue
 _FIRST_DELAY_S: Final = 1.0
 #: A first delay that the program has chosen grows to this multiple, unless it also sets a limit.
 _GROWTH_MAX: Final = 64
+#: About 31 years. A larger number is probably a Unix time.
+DELAY_S_MAX: Final = 10**9
 #: The difference between consumers' clocks that does not count as an error.
 CLOCK_SKEW_S: Final = 5.0
+#: A wait for a time of day reads the clock this often, because it may be set, or the machine suspended.
+CLOCK_POLL_S: Final = 10.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,11 +74,14 @@ class QueueKeys:
         self.all = name + b"/"
         self.jobs = name + b"/jobs/"
         self.retries = name + b"/retries/"
+        self.delayed = name + b"/delayed/"
+        self.places = (self.jobs, self.retries, self.delayed)
         self.dead = name + b"/.dead/"
         self.claims = name + b"/claims/"
         self.attempts = name + b"/attempts/"
         #: Only keys that continue with a digit, so not those of a queue called "{name}/retries".
         self.retry_range = (self.retries + b"0", self.retries + b":")
+        self.delayed_range = (self.delayed + b"0", self.delayed + b":")
 
     def due_from(self, time: float) -> bytes:
         return self.retries + b"%016d" % max(int(1000 * time), 0)  # a minus sign is outside `retry_range`
@@ -81,14 +89,23 @@ class QueueKeys:
     def retry(self, job_id: bytes, now: float, delay_s: float) -> bytes:
         return self.due_from(now + delay_s) + b"/%d/" % math.ceil(1000 * delay_s) + job_id
 
+    def new(self, job_id: bytes, now: float, delay_s: float) -> bytes:
+        if not -math.inf < delay_s <= DELAY_S_MAX:
+            raise ValueError(f"delay_s must be a finite number of seconds, at most {DELAY_S_MAX}, got {delay_s}")
+        if delay_s <= 0:
+            return self.jobs + job_id
+        return self.delayed + self.retry(job_id, now, delay_s).removeprefix(self.retries)
+
     def is_parked(self, claim: KeyValue) -> bool:
-        return (self.all + claim.value).startswith((self.jobs, self.retries))
+        return (self.all + claim.value).startswith(self.places)
 
     def waiting(self, kv: KeyValue) -> Waiting | None:
         """None for a key that the queue has not written."""
         if kv.key.startswith(self.jobs):
             return Waiting(kv.mod_revision, kv.key, kv.key.removeprefix(self.jobs))
-        match kv.key.removeprefix(self.retries).split(b"/", 2):
+        # A delayed job may look twice as far away as it should, so that a small error of a clock does not cancel a long delay.
+        prefix, tolerance = (self.delayed, 2) if kv.key.startswith(self.delayed) else (self.retries, 1)
+        match kv.key.removeprefix(prefix).split(b"/", 2):
             case [due, delay, job_id] if due.isdigit() and delay.isdigit():
-                return Waiting(kv.mod_revision, kv.key, job_id, int(due) / 1000, int(delay) / 1000)
+                return Waiting(kv.mod_revision, kv.key, job_id, int(due) / 1000, tolerance * int(delay) / 1000)
         return None

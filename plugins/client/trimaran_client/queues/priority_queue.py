@@ -13,6 +13,7 @@ from datetime import timedelta
 
 from trimaran_client.base_client import BaseClient
 from trimaran_client.durations import seconds
+from trimaran_client.kinds import check_async
 from trimaran_client.queues.taking import QueuedValues
 from trimaran_client.requests import Get, Key, KeyLike, Put, encode_key, prefix_bounds
 from trimaran_client.timeouts import one_call
@@ -25,6 +26,7 @@ class PriorityQueue:
     """`await queue.enqueue(b"job", priority=5)`, `job = await queue.dequeue()`."""
 
     def __init__(self, client: BaseClient, name: KeyLike) -> None:
+        check_async(client)
         self._client = client
         self._prefix = encode_key(name) + b"/"
         self._values = QueuedValues(client, self._prefix, "key")

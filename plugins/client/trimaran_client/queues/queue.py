@@ -11,6 +11,7 @@ from datetime import timedelta
 
 from trimaran_client.base_client import BaseClient
 from trimaran_client.durations import seconds
+from trimaran_client.kinds import check_async
 from trimaran_client.queues.taking import QueuedValues
 from trimaran_client.queues.taking import QueueEmpty as QueueEmpty
 from trimaran_client.requests import Key, KeyLike, Put, encode_key
@@ -22,6 +23,7 @@ class Queue:
     """First in, first out: `await queue.enqueue(b"job")`, `job = await queue.dequeue()`."""
 
     def __init__(self, client: BaseClient, name: KeyLike) -> None:
+        check_async(client)
         self._client = client
         self._prefix = encode_key(name)
         self._values = QueuedValues(client, self._prefix + b"/", "mod_revision")

@@ -19,9 +19,10 @@ from trimaran_client.locks.deadline import responding_within, wait_end
 from trimaran_client.locks.waiting import read_again, until_put_under
 from trimaran_client.log_relay import LOG
 from trimaran_client.outage import RETRY_S, is_inconclusive, until_known
+from trimaran_client.queues.oldest import Read, read_oldest
 from trimaran_client.requests import Compare, Delete, Get, Key, Put, SortBy, prefix_bounds
 from trimaran_client.timeouts import GRACE_S, CallTimeout, WaitOver, left_s, one_call
-from trimaran_client.values import KeyValue
+from trimaran_client.values import KeyValue, RangePage
 
 
 class QueueEmpty(Exception):
@@ -45,7 +46,7 @@ class QueuedValues:
         name, is_deleting = self._prefix.decode(errors="backslashreplace"), False
         try:
             with responding_within(timeout_s, f"nothing was taken from {name}"), suppress(WaitOver):
-                ends_at, page = wait_end(timeout_s), await self._client.request(self._first)
+                ends_at, page = wait_end(timeout_s), await self._read_first(self._client.request)
                 while True:
                     if page.kvs:
                         is_deleting = True
@@ -57,12 +58,16 @@ class QueuedValues:
                             break
                     else:
                         await until_put_under(self._client, self._prefix, page.revision + 1, ends_at)
-                    page = await read_again(self._client, self._first)
+                    page = await self._read_first(partial(read_again, self._client))
         except CallTimeout as error:
             if is_deleting or timeout_s is None:
                 raise
             raise _QueueUnread(error.text) from error
         raise QueueEmpty(f"nothing was added to {name} within {timeout_s:g} s")
+
+    async def _read_first(self, read: Read) -> RangePage:
+        is_plain = self._first.sort_by == "mod_revision"
+        return await (read_oldest(self._client, self._prefix, read) if is_plain else read(self._first))
 
     async def put_back(self, kv: KeyValue) -> None:
         """Undo `take`, even if cancelled."""

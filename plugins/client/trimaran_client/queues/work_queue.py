@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from datetime import timedelta
 from functools import partial
 from types import TracebackType
-from typing import Final, NamedTuple, cast
+from typing import Final, NamedTuple, TypedDict, cast
 
 import anyio
 import anyio.lowlevel
@@ -23,12 +23,13 @@ import anyio.lowlevel
 from trimaran.api.errors import ApiError, LeaseNotFound
 from trimaran_client.detached import Missed, check_not_abandoned, clean_up, detached, start_clean_up
 from trimaran_client.durations import seconds, whole_seconds
+from trimaran_client.kinds import check_async
 from trimaran_client.lifetime import Lifetime
 from trimaran_client.locks.deadline import responding_within
 from trimaran_client.locks.session import BaseSession, SessionClient
 from trimaran_client.outage import is_outage, retry_during_outage
 from trimaran_client.queues.job import Job, claim_job, uncount_attempt
-from trimaran_client.queues.job_keys import CLOCK_SKEW_S, QueueKeys, RetryPolicy, Waiting
+from trimaran_client.queues.job_keys import CLOCK_POLL_S, CLOCK_SKEW_S, QueueKeys, RetryPolicy, Waiting
 from trimaran_client.queues.queue import QueueEmpty
 from trimaran_client.requests import Delete, Get, Key, KeyLike, Put, encode_key, prefix_bounds
 from trimaran_client.system import SYSTEM
@@ -50,6 +51,13 @@ class DeadLetter:
     value: bytes
 
 
+class WorkQueueOptions(TypedDict, total=False):
+    ttl_s: int | timedelta
+    retry_delay_s: float | timedelta | None
+    retry_delay_max_s: float | timedelta | None
+    attempts_max: int | None
+
+
 class WorkQueue:
     """`await queue.enqueue(b"job")`, and `async with queue.take() as job:` in any number of consumers.
 
@@ -68,6 +76,7 @@ class WorkQueue:
         retry_delay_max_s: float | timedelta | None = None,
         attempts_max: int | None = None,
     ) -> None:
+        check_async(client)
         ttl_s = whole_seconds(ttl_s)
         if ttl_s <= 0:
             raise ValueError(f"ttl_s must be positive, got {ttl_s}")
@@ -76,21 +85,27 @@ class WorkQueue:
         self._ttl_s = ttl_s
         self._policy = RetryPolicy.of(ttl_s, seconds(retry_delay_s), seconds(retry_delay_max_s), attempts_max)
 
-    async def enqueue(self, value: bytes) -> str:
-        """Add a job; returns its ID. If the call fails or is cancelled, the job may or may not have been added."""
+    async def enqueue(self, value: bytes, *, delay_s: float | timedelta = 0) -> str:
+        """Add a job that is available after `delay_s`; returns its ID.
+
+        If the call fails or is cancelled, the job may or may not have been added.
+        """
         job_id = _new_id()
-        await self._client.put(self._keys.jobs + job_id.encode(), value)
+        await self._client.put(self._keys.new(job_id.encode(), SYSTEM.unix_time(), seconds(delay_s)), value)
         return job_id
 
-    def enqueue_op(self, value: bytes) -> Put:
+    def enqueue_op(self, value: bytes, *, delay_s: float | timedelta = 0) -> Put:
         """The operation that adds a job, for a transaction that makes other changes or has conditions."""
-        return Put(self._keys.jobs + _new_id().encode(), value)
+        return Put(self._keys.new(_new_id().encode(), SYSTEM.unix_time(), seconds(delay_s)), value)
 
     async def count(self) -> int:
-        """The number of jobs that are waiting or in progress. Dead letters do not count."""
-        counts = [Get(*prefix_bounds(self._keys.jobs), count_only=True), Get(*self._keys.retry_range, count_only=True)]
-        new, retried, claims = await _read(self._client, [*counts, Get(*prefix_bounds(self._keys.claims))])
-        return max(0, new.count + retried.count - sum(map(self._keys.is_parked, claims)))
+        """The number of jobs that are waiting, delayed or in progress. Dead letters do not count."""
+        keys = self._keys
+        counts = [
+            Get(*each, count_only=True) for each in (prefix_bounds(keys.jobs), keys.retry_range, keys.delayed_range)
+        ]
+        *pages, claims = await _read(self._client, [*counts, Get(*prefix_bounds(keys.claims))])
+        return max(0, sum(page.count for page in pages) - sum(map(keys.is_parked, claims)))
 
     def take(self, *, timeout_s: float | timedelta | None = None) -> Delivery:
         """Wait for a job, and hold it during a block. If the block ends normally, the job is acknowledged.
@@ -225,11 +240,11 @@ class Delivery:
         claims = await self._client.get_prefix(keys.claims, keys_only=True)
         claimed = {kv.key.removeprefix(keys.claims) for kv in claims}
         (first, end), too_late = keys.retry_range, keys.due_from(SYSTEM.unix_time() + delay_max_s + CLOCK_SKEW_S)
-        ranges = prefix_bounds(keys.jobs), (first, too_late), (too_late, end)
+        ranges = prefix_bounds(keys.jobs), (first, too_late), (too_late, end), keys.delayed_range
         pages = await _read(self._client, [Get(*each, len(claims) + _CANDIDATES, keys_only=True) for each in ranges])
-        new, soon, late = ([job for job in map(keys.waiting, page) if job and job.id not in claimed] for page in pages)
+        new, *timed = ([job for job in map(keys.waiting, page) if job and job.id not in claimed] for page in pages)
         now = SYSTEM.unix_time()
-        waits_s = {job: job.wait_s(now, delay_max_s) for job in soon + late}
+        waits_s = {job: min(job.wait_s(now, delay_max_s), CLOCK_POLL_S) for jobs in timed for job in jobs}
         due = sorted(job for job, wait_s in waits_s.items() if not wait_s)
         revision = min(claims.revision, pages[0].revision)  # the store may have been restored between the reads
         return _Front(list(heapq.merge(new, due)), revision, min(waits_s.values(), default=math.inf))
@@ -240,9 +255,7 @@ class Delivery:
         with suppress(WatchCompacted):  # the caller reads the queue again
             async with outlasting(self._client.watch_prefix(keys.all, start_revision=revision + 1)) as watch:
                 async for event in watch:
-                    if event.kv.key.startswith(
-                        (keys.jobs, keys.retries) if event.kind is EventKind.PUT else keys.claims
-                    ):
+                    if event.kv.key.startswith(keys.places if event.kind is EventKind.PUT else keys.claims):
                         return
 
     async def _claim_one(self, free: list[Waiting]) -> Job | None:

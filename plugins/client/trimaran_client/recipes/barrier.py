@@ -30,6 +30,7 @@ from trimaran_client.detached import (
     undo_if_missed,
 )
 from trimaran_client.durations import seconds
+from trimaran_client.kinds import check_async
 from trimaran_client.locks.deadline import waiting_for
 from trimaran_client.locks.waiting import read_again, until_deleted
 from trimaran_client.outage import until_known
@@ -59,6 +60,7 @@ class Barrier:
     """One client calls `hold()`, others call `wait()`, which returns after `release()` by any client."""
 
     def __init__(self, client: Client, name: KeyLike) -> None:
+        check_async(client)
         self._client = client
         self._key = encode_key(name)
         self._what = f"barrier {self._key.decode(errors='backslashreplace')}"

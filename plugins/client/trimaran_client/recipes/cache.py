@@ -35,6 +35,7 @@ from trimaran.api.errors import ApiError
 from trimaran_client.client import Client
 from trimaran_client.following.follower import Follower
 from trimaran_client.following.prefix_feed import PAGE_SIZE, Changes, PrefixContents, PrefixFeed, TooLarge, size_bytes
+from trimaran_client.kinds import check_async
 from trimaran_client.recipes.catching_up import Goal, read_goal, reports_progress_early
 from trimaran_client.requests import Get, KeyLike, encode_key
 from trimaran_client.timeouts import one_call
@@ -91,6 +92,7 @@ class Cache(Follower):
         history: int = HISTORY,
         page_size: int = PAGE_SIZE,
     ) -> None:
+        check_async(client)
         self.prefix = encode_key(prefix)
         self.revision = 0
         self.size_bytes = 0

@@ -17,6 +17,7 @@ from types import TracebackType
 from trimaran.api.errors import ApiError, Compacted, TooManyOps
 from trimaran_client.detached import undo_if_missed
 from trimaran_client.durations import seconds
+from trimaran_client.kinds import check_async
 from trimaran_client.locks.claim import Claim, enter_unique_and_read
 from trimaran_client.locks.deadline import waiting_for
 from trimaran_client.locks.session import BaseSession
@@ -40,6 +41,7 @@ class DoubleBarrier:
     """
 
     def __init__(self, session: BaseSession, name: KeyLike, count: int) -> None:
+        check_async(session)
         if count <= 0:
             raise ValueError(f"count is {count}; it must be positive")
         self.session = session

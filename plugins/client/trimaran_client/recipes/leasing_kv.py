@@ -33,6 +33,7 @@ from trimaran_client.backend import Backend
 from trimaran_client.batching import Batcher
 from trimaran_client.client import Client
 from trimaran_client.durations import whole_seconds
+from trimaran_client.kinds import check_async
 from trimaran_client.locks.session import TTL_S
 from trimaran_client.namespace import Prefix
 from trimaran_client.recipes.leasing_owned import OwnedKeys, is_cacheable, page_of, spans_of
@@ -275,6 +276,7 @@ class LeasingClient(Client):
     """
 
     def __init__(self, client: Client, prefix: KeyLike, *, ttl_s: int | timedelta = TTL_S) -> None:
+        check_async(client)
         leasing_prefix = encode_key(prefix)
         if not leasing_prefix:
             raise ValueError(

@@ -17,6 +17,7 @@ from trimaran.api.errors import ApiError
 from trimaran_client.batching import OPS_MAX, Batcher, is_too_large
 from trimaran_client.client import Client
 from trimaran_client.following.prefix_feed import PAGE_SIZE
+from trimaran_client.kinds import async_only, check_async
 from trimaran_client.lifetime import Lifetime
 from trimaran_client.requests import Delete, KeyLike, Put, encode_key
 from trimaran_client.scanning import Scan
@@ -38,6 +39,7 @@ class Mirror:
     """
 
     def __init__(self, client: Client, prefix: KeyLike, *, revision: int = 0, page_size: int = PAGE_SIZE) -> None:
+        check_async(client)
         self.prefix = encode_key(prefix)
         self._client = client
         self._revision = revision
@@ -95,6 +97,7 @@ class Copy:
         txn_ops_max: int = TXN_OPS_MAX,
         page_size: int = PAGE_SIZE,
     ) -> None:
+        check_async(source, destination)
         if txn_ops_max <= 0:
             raise ValueError(f"txn_ops_max must be positive, got {txn_ops_max}")
         self._prefix = encode_key(prefix)
@@ -212,6 +215,7 @@ def _op_bytes(op: Put | Delete) -> int:
     return len(op.key) + (len(op.value) if isinstance(op, Put) else 0)
 
 
+@async_only
 async def copy(
     source: Client,
     destination: Client,

@@ -16,6 +16,7 @@ from typing import Any, TypeAlias
 from trimaran_client.client import Client
 from trimaran_client.following.follower import ValueFollower
 from trimaran_client.following.prefix_feed import Changes, PrefixContents, PrefixFeed
+from trimaran_client.kinds import check_async
 from trimaran_client.lifetime import Lifetime
 from trimaran_client.requests import Delete, KeyLike, Op, Put, encode_key
 from trimaran_client.values import EventKind, KeyValue
@@ -68,6 +69,7 @@ class EndpointManager:
     """The endpoints of one target. Keys are full keys of the store, and start with "<target>/"."""
 
     def __init__(self, client: Client, target: str) -> None:
+        check_async(client)
         if not target:
             raise ValueError("target must not be empty: name the service, e.g. EndpointManager(client, 'shop/orders')")
         self.target = target

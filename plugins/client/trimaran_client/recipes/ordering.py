@@ -27,6 +27,7 @@ from trimaran_client.expiring_rpc import (
     ExpiringResult,
     put_expiring,
 )
+from trimaran_client.kinds import check_async
 from trimaran_client.requests import Get, Op, Txn, WatchFrom, fresh, is_linearizable, reads_only
 from trimaran_client.timeouts import one_call
 from trimaran_client.values import LeaseGrant, LeaseInfo, OpResult, WatchBatch
@@ -59,6 +60,7 @@ class OrderingViolation(ApiError):
 
 def ordered(client: Client) -> Client:
     """Return a client whose reads never return older state than earlier ones. It starts without a known revision."""
+    check_async(client)
     return Client(OrderedBackend(client.backend))
 
 

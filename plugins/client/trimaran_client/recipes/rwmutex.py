@@ -12,6 +12,7 @@ from datetime import timedelta
 from types import TracebackType
 
 from trimaran_client.durations import seconds
+from trimaran_client.kinds import check_async
 from trimaran_client.locks.claim import Claim, enter_unique
 from trimaran_client.locks.deadline import waiting_for
 from trimaran_client.locks.mutex import LockLost
@@ -26,6 +27,7 @@ class RWMutex:
     """
 
     def __init__(self, session: BaseSession, name: KeyLike) -> None:
+        check_async(session)
         self.session = session
         self._prefix = encode_key(name) + b"/"
 

@@ -23,6 +23,7 @@ import anyio.to_thread
 from trimaran.api.snapshot import ALIGNMENT_BYTES, HASH_BYTES
 from trimaran.disk.fsync import fsync_dir, fsync_file
 from trimaran_client.client import Client
+from trimaran_client.kinds import async_only
 from trimaran_support.locations import expand_home
 
 T = TypeVar("T")
@@ -67,6 +68,7 @@ class SnapshotEncoder(Protocol):
     def finish(self) -> bytes: ...
 
 
+@async_only
 async def save_snapshot(
     client: Client,
     path: str | Path,

@@ -23,6 +23,7 @@ from trimaran_client.expiring_rpc import (
     ExpiringResult,
     put_expiring,
 )
+from trimaran_client.kinds import check_async
 from trimaran_client.requests import Get, Op, WatchFrom
 from trimaran_client.values import KeyValue, OpResult, WatchBatch
 
@@ -40,6 +41,7 @@ def traced(client: Client, provider: TracerProvider | None = None) -> Client:
     A watch is one span until it ends, with an event for each batch. Renewals in the background are not traced.
     Raises ImportError if OpenTelemetry is not installed; the extra `otel` installs it.
     """
+    check_async(client)
     from opentelemetry.trace import get_tracer
 
     return Client(TracedBackend(client.backend, get_tracer("trimaran", tracer_provider=provider)))

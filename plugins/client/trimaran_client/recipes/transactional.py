@@ -20,6 +20,7 @@ import anyio
 
 from trimaran.api.errors import Compacted, DeadlineExceeded
 from trimaran_client.client import Client
+from trimaran_client.kinds import async_only
 from trimaran_client.requests import Compare, Delete, Get, Key, KeyLike, Put, encode_key, fresh
 from trimaran_client.system import SYSTEM
 from trimaran_client.values import KeyValue, RangePage, TxnResult
@@ -85,6 +86,7 @@ class _ConflictsUntilTimeout(TooManyConflicts, DeadlineExceeded):
     _LIMIT = "the client's timeout_s"
 
 
+@async_only
 async def stm(
     client: Client,
     function: Callable[[Transaction], Awaitable[T]],

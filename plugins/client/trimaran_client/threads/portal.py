@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import atexit
 import weakref
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
 from contextlib import AbstractAsyncContextManager
 from typing import Any, Generic, Protocol, TypeVar
@@ -45,7 +45,8 @@ class Portal(Generic[C]):
         check_not_patched()
         prepare_uwsgi()
         self._runner: Runner[C] = Runner(opening, name)
-        weakref.finalize(self, self._runner.close_forgotten).atexit = False
+        self._finalizer = weakref.finalize(self, self._runner.close_forgotten)
+        self._finalizer.atexit = False
         self.begin = self._runner.begin
         self.abandon = self._runner.abandon
         self.submit = self._runner.submit
@@ -74,6 +75,11 @@ class Portal(Generic[C]):
         except BaseException:
             self.close_and_wait()
             raise
+
+    def keep_open(self, before_close: Callable[[], Awaitable[None]]) -> None:
+        """For a client with background work, which continues even if nothing refers to the portal."""
+        self._finalizer.detach()
+        self._runner.before_close = before_close
 
     def close_and_wait(self) -> None:
         """`close`, for a thread. `closed` then has the outcome, except in a forked child."""

@@ -76,6 +76,8 @@ class Runner(Generic[C]):
         self._stop = trio.Event()
         self._joins = itertools.count()
         self.is_closing = False
+        #: Awaited first when it closes, while calls still work.
+        self.before_close: Callable[[], Awaitable[None]] | None = None
 
     def start(self) -> Future[C]:
         self._thread.start()
@@ -185,6 +187,8 @@ class Runner(Generic[C]):
             async with self._open() as client, trio.open_nursery() as self._nursery:
                 self.opened.succeed(client)
                 await self._stop.wait()
+                if self.before_close is not None:
+                    await self.before_close()
                 self._nursery.cancel_scope.cancel()
 
     def _shut_down(self) -> None:

@@ -24,7 +24,6 @@ from trimaran_client.remote.connecting import RemoteClient, connect
 
 #: Async context managers that a blocking method enters itself: users of threads never hold the object.
 ENTERED_IN_PLACE = {
-    "OwnSessionMutex": ("BlockingClient", "lock"),
     "Campaign": ("BlockingElection", "campaign"),
     "Hold": ("BlockingRWMutex", "read"),
     "Permit": ("BlockingClient", "semaphore"),

@@ -1,4 +1,4 @@
-"""The counter, the semaphore and the work queue on a learner, with encryption and a policy, and over PostgreSQL."""
+"""Counters, locks, queues and periodic jobs on a learner, with encryption and a policy, and over PostgreSQL."""
 
 import pytest
 
@@ -23,7 +23,7 @@ async def check_recipes(one, other):
                 pytest.fail("a third permit was granted")
     assert (await one.get_prefix("app/permits")).count == 0
 
-    await recipes.WorkQueue(one, "app/queue").enqueue(JOB)
+    await recipes.WorkQueue(one, "app/queue").enqueue(JOB, delay_s=0.05)
     with pytest.raises(ZeroDivisionError):
         async with recipes.WorkQueue(one, "app/queue", ttl_s=2).take():
             raise ZeroDivisionError
@@ -31,6 +31,18 @@ async def check_recipes(one, other):
         await job.ack(Put("app/result", job.value))
     assert (await one.get("app/result")).value == JOB
     assert await recipes.WorkQueue(one, "app/queue").count() == 0
+
+    async with one.lock("app/lock", label="one"):
+        assert (await other.lock("app/lock").holder()).label == "one"
+
+    async def report(run):
+        await one.queue("app/runs").enqueue(b"%d" % run.fencing_token)
+
+    for worker, reader in ((one, other), (other, one)):
+        job = worker.periodic("app/job", 0.05, report)
+        tokens = [int(await reader.queue("app/runs").dequeue()) for _ in range(3)]
+        await job.stop()
+        assert (tokens, (await reader.periodic("app/job", 1).last_run()).state) == (sorted({*tokens}), "succeeded")
 
 
 @under_trio

@@ -1,12 +1,13 @@
 """Jobs that always fail: they wait, starve no others, cost a take nothing, and end as dead letters."""
 
 from contextlib import suppress
+from datetime import timedelta
 from types import SimpleNamespace
 
 import anyio
 import pytest
 
-from tests.plugins.client.recipes.several import clients, keys
+from tests.plugins.client.recipes.several import clients, completed_reads, keys
 from trimaran import Put, errors
 from trimaran.recipes import DeadLetter, JobLost, QueueEmpty, WorkQueue
 from trimaran_client import Client, RangePage
@@ -260,3 +261,45 @@ async def test_dead_letter_in_its_place_is_found_from_another_namespace(end):
         assert (await outer.count(), await outer.dead_letters()) == (0, [DeadLetter(job_id, b"large")])
         assert await outer.discard(job_id)
         assert await keys(client, end.key("q")) == []
+
+
+async def test_delayed_job_waits_for_its_time(end, clock):
+    async with clients(end, 1) as [client]:
+        queue, began = client.work_queue(end.key("q")), clock.now
+        await client.do(queue.enqueue_op(b"later", delay_s=timedelta(days=1)))
+        job_id = await queue.enqueue(b"good", delay_s=3600)
+        for offset_s in (-600, 0, 3599):  # the first is a consumer whose clock is behind
+            clock.now = began + offset_s
+            await assert_empty(queue)
+        clock.now = began + 3600
+        job = await consume(queue)
+        assert (job.id, job.attempt, await queue.count()) == (job_id, 1, 1)
+        for wrong in (float("nan"), float("inf"), 2e9):
+            with pytest.raises(ValueError, match="delay_s must be"):
+                await queue.enqueue(b"", delay_s=wrong)
+
+
+async def test_waiting_consumer_notices_a_delayed_job_after_a_suspend(end, clock, monkeypatch):
+    async def enqueue_and_suspend():
+        await queue.enqueue(b"good", delay_s=3600)
+        reads = completed_reads(client, monkeypatch)
+        while len(reads) < 3:
+            await anyio.sleep(0.01)
+        clock.now += 3600
+
+    monkeypatch.setattr("trimaran_client.queues.work_queue.CLOCK_POLL_S", 0.01)
+    async with clients(end, 1) as [client], anyio.create_task_group() as tasks:
+        queue = client.work_queue(end.key("q"))
+        tasks.start_soon(enqueue_and_suspend)
+        assert (await consume(queue)).value == b"good"
+
+
+async def test_many_delayed_jobs_hide_no_retry_from_a_wrong_clock(end, clock):
+    async with clients(end, 1) as [client]:
+        queue = client.work_queue(end.key("q"))
+        await queue.enqueue(b"bad")
+        clock.now += 1e6
+        await consume(queue)
+        clock.now -= 1e6
+        await client.txn(success=[queue.enqueue_op(b"", delay_s=3600) for _ in range(100)])
+        assert (await consume(queue)).attempt == 2

@@ -60,6 +60,7 @@ def simulated_environment(world: World, environment: Environment) -> Iterator[No
         random=Random(f"client system {world.plan.seed}"),
         serial_numbers=count(),
         open_socket=environment.open_socket,
+        process_label=lambda: "simulated",
     )
     logger, log = logging.getLogger("trimaran.client"), _ClientLog(world)
     logger.addFilter(log)

@@ -1,0 +1,42 @@
+"""Rejects a blocking client in an async recipe, whose calls would silently return coroutines, and the reverse."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable
+from functools import wraps
+from typing import Any, TypeVar, cast
+
+F = TypeVar("F", bound=Callable[..., Any])
+
+
+class ForThreads:
+    """The base of all blocking objects."""
+
+
+def check_async(*given: object) -> None:
+    if any(isinstance(each, ForThreads) for each in given):
+        raise TypeError(
+            "an async recipe got a blocking client or session: use the recipe's blocking form, such as "
+            "recipes.BlockingQueue or recipes.stm_blocking"
+        )
+
+
+def check_blocking(*given: object) -> None:
+    if not all(hasattr(each, "binding") for each in given):  # by attribute, so that a proxy of a client passes
+        raise TypeError(
+            "a blocking recipe needs a blocking client or session: with an async one, use the recipe's async form, such as "
+            "recipes.Queue or recipes.stm"
+        )
+
+
+def async_only(function: F) -> F:
+    """For a coroutine function: checks its arguments at the call, because a thread would never await it."""
+
+    @wraps(function)
+    def call(*args: Any, **kwargs: Any) -> Any:
+        check_async(*args, *kwargs.values())
+        return function(*args, **kwargs)
+
+    mark = getattr(inspect, "markcoroutinefunction", None)  # since Python 3.12
+    return cast(F, mark(call) if mark else call)

@@ -1,0 +1,102 @@
+"""`client.lock`: one object for any number of uses. Each use has its own session, so uses take turns as processes do."""
+
+from __future__ import annotations
+
+import inspect
+import sys
+from collections.abc import Callable, Coroutine
+from dataclasses import dataclass
+from datetime import timedelta
+from functools import partial, wraps
+from types import TracebackType
+from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
+
+import anyio
+
+from trimaran_client.durations import whole_seconds
+from trimaran_client.kinds import check_async
+from trimaran_client.locks.mutex import Mutex, OwnSessionMutex, encode_label
+from trimaran_client.locks.session import TTL_S, SessionClient
+from trimaran_client.locks.uses import Use, Uses
+from trimaran_client.requests import KeyLike, encode_key
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+
+@dataclass(frozen=True, slots=True)
+class Contender:
+    """A client that holds a lock or waits for it. etcd's own clients have an empty `label`."""
+
+    label: str
+    lease_id: int
+    fencing_token: int
+
+
+class Lock:
+    """`async with lock as held:` in any number of tasks, or a decorator for an async function.
+
+    Entering raises the errors of `Mutex.acquire`, or RuntimeError if this task already holds the lock.
+    """
+
+    def __init__(
+        self,
+        client: SessionClient,
+        name: KeyLike,
+        *,
+        ttl_s: int | timedelta = TTL_S,
+        timeout_s: float | timedelta | None = None,
+        label: str | None = None,
+    ) -> None:
+        check_async(client)
+        encode_label(label)
+        self._client = client
+        self._name = encode_key(name)
+        self._target = client.backend, self._name
+        self._once = partial(
+            OwnSessionMutex, client, name, ttl_s=whole_seconds(ttl_s), timeout_s=timeout_s, label=label
+        )
+        what = f"lock {self._name.decode(errors='backslashreplace')}"
+        self._uses: Uses[Any] = Uses(what, has_timeout=timeout_s is not None)
+
+    async def __aenter__(self) -> Mutex:
+        use = Use(self._once(), anyio.get_current_task().coro, sys._getframe(1), self._target)
+        self._uses.check_not_nested(use)
+        mutex = await use.block.__aenter__()
+        self._uses.add(use)
+        return mutex
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        await self._uses.pop(anyio.get_current_task().coro).__aexit__(kind, error, trace)
+
+    def __call__(self, function: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, Coroutine[Any, Any, T]]:
+        """Hold the lock during each call of `function`."""
+        if not inspect.iscoroutinefunction(function):
+            raise TypeError(f"the lock of an async client can decorate only an async function, got {function!r}")
+
+        @wraps(function)
+        async def call(*args: P.args, **kwargs: P.kwargs) -> Any:
+            async with self:
+                return await function(*args, **kwargs)
+
+        return call
+
+    async def holder(self) -> Contender | None:
+        """Who holds the lock now, in any process; None if it is free."""
+        return next(iter(await self._contenders(1)), None)
+
+    async def waiters(self) -> list[Contender]:
+        """Who waits for the lock, in the order in which they will get it."""
+        return (await self._contenders(0))[1:]
+
+    async def _contenders(self, limit: int) -> list[Contender]:
+        page = await self._client.get_prefix(self._name + b"/", sort_by="create_revision", limit=limit)
+        return [Contender(kv.value.decode(errors="backslashreplace"), kv.lease, kv.create_revision) for kv in page]
+
+    if not TYPE_CHECKING:  # a type checker would accept any name
+
+        def __getattr__(self, name: str) -> object:
+            hint = "use `async with client.lock(...) as lock:`; `session.lock(...)` has acquire and release"
+            raise AttributeError(f"this context manager has no attribute {name!r}: {hint}", name=name, obj=self)

@@ -1,0 +1,100 @@
+"""Calls the function of a periodic job: an async one in this task, and an ordinary one in a worker thread."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+from collections.abc import Awaitable, Callable
+from datetime import datetime
+
+import anyio
+import anyio.to_thread
+
+from trimaran_client.locks.claim import Claim
+from trimaran_client.requests import Compare
+
+
+class Run:
+    """The argument of a periodic job's function, if that takes one. Any thread can use it.
+
+    Attributes:
+        due_at: the scheduled time, in UTC.
+        held, fencing_token: those of the run's lock.
+    """
+
+    def __init__(self, claim: Claim, due_at: datetime) -> None:
+        self._claim = claim
+        self.due_at = due_at
+        self.fencing_token = claim.fencing_token
+
+    @property
+    def held(self) -> Compare:
+        return self._claim.held
+
+    @property
+    def lost(self) -> bool:
+        """Whether the function should stop: its lock is lost, or the closing client has waited long enough."""
+        return self._claim.lost
+
+    def check(self) -> None:
+        """Raise LockLost if the run is `lost`."""
+        self._claim.check()
+
+
+class JobFunction:
+    """With `has_own_loop`, an async function runs under asyncio in the worker thread. Raises TypeError."""
+
+    def __init__(self, function: Callable[..., object], *, has_own_loop: bool) -> None:
+        if not callable(function) or inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
+            raise TypeError(f"a periodic job needs an ordinary or async function, got {function!r}")
+        self._function = function
+        self._has_own_loop = has_own_loop
+        self._takes_run = not _accepts(function)
+        if self._takes_run and not _accepts(function, None):
+            raise TypeError(f"a periodic job's function must take no argument, or only its Run: got {function!r}")
+
+    async def call(self, claim: Claim, due_at: datetime) -> None:
+        """A thread cannot be cancelled, so this always waits for it."""
+        arguments = [Run(claim, due_at)] if self._takes_run else []
+        if inspect.iscoroutinefunction(self._function) and not self._has_own_loop:
+            claim.check()
+            result: object = self._function(*arguments)
+        else:
+            result = await anyio.to_thread.run_sync(self._in_thread, claim, arguments, limiter=anyio.CapacityLimiter(1))
+        if inspect.isawaitable(result):
+            with claim.cancel_on_loss():
+                await result
+
+    def _in_thread(self, claim: Claim, arguments: list[Run]) -> object:
+        claim.check()
+        try:
+            result = self._function(*arguments)
+            if self._has_own_loop and inspect.isawaitable(result):
+                result = asyncio.run(_until_lost(claim, result))
+        except Exception:
+            raise
+        except BaseException as error:  # such as SystemExit, which would end the client's event loop
+            if isinstance(error, SystemExit) and not error.code:
+                return None
+            raise RuntimeError(f"the function has raised {error!r}") from error
+        return result
+
+
+async def _until_lost(claim: Claim, call: Awaitable[object]) -> None:
+    """It polls, because the claim's events belong to another loop."""
+    task = asyncio.ensure_future(call)
+    while not task.done():
+        await asyncio.wait([task], timeout=0.1)
+        if not task.done():
+            claim.check()  # `asyncio.run` then cancels the task, and waits for it
+    task.result()
+
+
+def _accepts(function: Callable[..., object], *arguments: object) -> bool:
+    try:
+        inspect.signature(function).bind(*arguments)
+    except TypeError:
+        return False
+    except ValueError:  # a built-in function without a signature
+        pass
+    return True

@@ -1,0 +1,38 @@
+"""A plain queue with many values."""
+
+from random import Random
+
+import pytest
+
+from tests.plugins.client.recipes.several import client_of, completed_reads
+from trimaran import Put
+from trimaran_client.queues import oldest
+
+pytestmark = pytest.mark.anyio
+
+
+async def test_draining_a_backlog_sorts_it_only_a_few_times(end, monkeypatch):
+    monkeypatch.setattr(oldest, "_LISTED_MIN", 16)
+    async with client_of(end) as client:
+        await client.txn(success=[Put(f"q/{number}", b"%d" % number) for number in range(100, 220)])
+        reads, consumers = completed_reads(client, monkeypatch), [client, client.using(), client.using()]
+        taken = [int(await each.queue("q").dequeue()) for each in consumers * 40]
+    assert sorted(taken) == list(range(100, 220))
+    assert sum(read.sort_by == "mod_revision" for read in reads) <= 8
+    assert len(reads) <= 60
+
+
+@pytest.mark.parametrize("reads_max", [1, 16])
+async def test_values_leave_in_the_order_of_their_revisions_whatever_their_keys(end, monkeypatch, reads_max):
+    for name, value in {"_LISTED_MIN": 8, "_WINDOW": 2, "_READS_MAX": reads_max}.items():
+        monkeypatch.setattr(oldest, name, value)
+    random, expected = Random(reads_max), {}
+    async with client_of(end) as client:
+        queues = [client.using().queue("q") for _ in range(3)]
+        for step in range(200):
+            if expected and random.random() < step / 200:
+                assert await random.choice(queues).dequeue(timeout_s=0) == expected.pop(next(iter(expected)))
+            else:
+                expected.pop(key := f"q/{random.randrange(60)}", None)
+                expected[key] = b"%d" % step
+                await client.put(key, expected[key])

@@ -1,0 +1,296 @@
+"""Periodic jobs. The tests set the time of day, and wait until the workers have read it."""
+
+import asyncio
+import gc
+import queue
+import sys
+import threading
+from datetime import UTC, datetime, timedelta
+from functools import partial
+
+import anyio
+import pytest
+
+import trimaran
+from tests.plugins.client.blocking.ends import BlockingEnd, in_thread
+from tests.plugins.client.ends import SOON_S
+from tests.plugins.client.recipes.several import client_of
+from tests.plugins.client.shared.hosts import until
+from trimaran import Put, errors
+from trimaran_client import Client, workers
+from trimaran_client.backend import View
+from trimaran_client.periodic import worker
+from trimaran_client.periodic.schedule import Schedule
+from trimaran_client.system import SYSTEM
+
+pytestmark = pytest.mark.anyio
+
+HOUR, YEAR = 3600, 3600 * 24 * 365
+START = datetime(2030, 1, 1, 0, 10, tzinfo=UTC).timestamp()
+
+
+class Clock:
+    now, readings = START, 0
+
+    def read(self):
+        self.readings += 1
+        return self.now
+
+    async def set(self, hours):
+        """Also waits for more readings than a run needs."""
+        self.now, self.readings = START + hours * HOUR, 0
+        await soon(lambda: self.readings > 12)
+
+
+@pytest.fixture(autouse=True)
+def clock(monkeypatch):
+    monkeypatch.setattr(SYSTEM, "unix_time", (clock := Clock()).read)
+    monkeypatch.setattr(worker, "CLOCK_POLL_S", 0.002)
+    return clock
+
+
+async def soon(condition):
+    with anyio.fail_after(SOON_S):
+        while not condition():
+            await anyio.sleep(0.002)
+
+
+def hourly(after):
+    return after.replace(minute=0, second=0, microsecond=0) + timedelta(hours=1)
+
+
+def minutes(runs):
+    return [(run.due_at.timestamp() - START) / 60 for run in runs]
+
+
+@pytest.mark.parametrize(("every", "expected"), [(timedelta(hours=1), [0, 60, 300, 360]), (hourly, [50, 110, 350])])
+async def test_deployments_neither_repeat_nor_skip_a_period_and_missed_ones_give_one_run(end, clock, every, expected):
+    runs = []
+    async with client_of(end) as client:
+        for hours in (0, 0.5, 1.1, 1.2, 5.5, 5.6, 6):
+            jobs = [client.periodic("job", every, runs.append) for _ in range(3)]
+            await clock.set(hours)
+            for job in jobs:
+                await job.stop()
+        assert minutes(runs) == expected
+        assert [kv.key for kv in await client.get_prefix("")] == [b"job.periodic"]
+
+
+async def test_run_that_outlasts_its_period_is_not_overlapped(end, clock):
+    async def slow(run):
+        runs.append(run)
+        await finish.wait()
+        async with client.lock("job"):
+            assert await client.txn(compare=[run.held], success=[Put("k")])
+
+    runs, finish = [], anyio.Event()
+    async with client_of(end) as client:
+        job = client.periodic("job", HOUR, slow, label="first")
+        await soon(lambda: runs)
+        clock.now += 3 * HOUR
+        client.periodic("job", HOUR, slow)
+        clock.readings = 0
+        await soon(lambda: clock.readings)
+        last = await job.last_run()
+        assert (last.state, last.label, last.ended_at, len(runs)) == ("running", "first", None, 1)
+        finish.set()
+        await clock.set(3)
+        assert (minutes(runs), (await job.last_run()).state) == ([0, 180], "succeeded")
+
+
+async def raise_cancellation():
+    raise asyncio.CancelledError
+
+
+@pytest.mark.parametrize("function", [lambda: 1 / 0, partial(sys.exit, 3), raise_cancellation, iter(()).__next__])
+async def test_failed_run_is_recorded_and_the_next_period_runs(end, clock, function, caplog):
+    async with client_of(end) as client:
+        job = client.periodic("job", HOUR, function)
+        for hours in (0, 1):
+            await clock.set(hours)
+            last = await job.last_run()
+            assert (last.state, "Error" in last.error, minutes([last])) == ("failed", True, [60 * hours])
+    assert caplog.text.count("'job' has failed") == 2
+
+
+async def test_run_that_loses_its_lock_is_cancelled_and_not_repeated(end, clock):
+    async def work(run):
+        try:
+            await client.delete_prefix("job.periodic/")
+            await anyio.sleep_forever()
+        finally:
+            runs.append(run.lost)
+
+    runs = []
+    async with client_of(end) as client:
+        job = client.periodic("job", HOUR, work)
+        await clock.set(0)
+        assert (runs, (await job.last_run()).state) == ([True], "interrupted")
+
+
+async def test_lost_responses_skip_no_period(end, clock):
+    class Lossy(View):
+        async def do(self, op, *, endpoint=None):
+            result = await self.inner.do(op, endpoint=endpoint)
+            if "started_at" in repr(op) and result:
+                lost.append(op)
+                raise errors.DeadlineExceeded
+            return result
+
+    runs, lost = [], []
+    async with client_of(end) as client:
+        job = Client(Lossy(client.backend)).periodic("job", HOUR, runs.append)
+        await clock.set(0)
+        assert (len(runs), len(lost), (await job.last_run()).state) == (1, 2, "succeeded")
+
+
+async def test_clock_that_was_ahead_delays_a_job_by_one_period_across_restarts(end, clock):
+    runs = []
+    async with client_of(end) as client:
+        for hours in (10_000, 0, 0.5, 1.5, 2.5):
+            clock.now = START + hours * HOUR
+            job = client.periodic("job", HOUR, runs.append)
+            await clock.set(hours)
+            await job.stop()
+    assert minutes(runs) == [600_000, 90, 150]
+
+
+@pytest.mark.parametrize("every", [HOUR, hourly])
+@pytest.mark.parametrize("offset", [-YEAR, -5000, -30, 30, 3000, 5000, YEAR])
+def test_workers_with_different_clocks_do_not_trigger_each_other(every, offset):
+    schedule, starts = Schedule(every), []
+    record = schedule.first(START)
+    for second in range(0, 30 * HOUR, 20):
+        for now in [START + second + offset] * (second < 20 * HOUR) + [START + second]:
+            record = schedule.noted(record, now)
+            if schedule.due_at(record, now) <= now:
+                record = schedule.started(record, now, "", 1)
+                starts.append(second)
+    gaps = [later - earlier for earlier, later in zip(starts, [*starts[1:], 30 * HOUR], strict=True)]
+    assert sum(gap < HOUR - 20 for gap in gaps[:-1]) <= 2
+    assert max(gaps) <= 3 * HOUR
+
+
+@pytest.mark.parametrize("value", [b"", b"[]", b'{"since": 1e99, "next_at": 0, "last": null, "noticed_at": null}'])
+async def test_damaged_record_stops_the_job_until_it_is_deleted(clock, caplog, trimaran_url, tmp_path, value):
+    runs = []
+    async with trimaran.connect(trimaran_url) as client:
+        await client.put(f"{tmp_path}.periodic", value)
+        client.periodic(str(tmp_path), HOUR, runs.append)
+        await clock.set(0)
+        assert (runs, caplog.text.count("record is damaged")) == ([], 1)
+        await client.delete(f"{tmp_path}.periodic")
+        await soon(lambda: runs)
+
+
+async def test_closing_cancels_an_async_run_that_takes_too_long(end, monkeypatch):
+    async def work():
+        try:
+            events.append("started")
+            await anyio.sleep_forever()
+        finally:
+            with anyio.CancelScope(shield=True):
+                events.append((await job.last_run()).state)
+
+    events = []
+    monkeypatch.setattr(workers, "DRAIN_S", 0)
+    async with client_of(end) as client:
+        job = client.periodic("job", HOUR, lambda: work())
+        await soon(lambda: events)
+    assert events == ["started", "running"]
+
+
+def test_closing_lets_a_run_finish_with_a_working_client(end, monkeypatch):
+    results = queue.Queue()
+    monkeypatch.setattr(workers, "DRAIN_S", SOON_S)
+    with BlockingEnd.open(end) as opened:
+        client = opened.client
+
+        @client.periodic(end.key("job"), HOUR)
+        def work():
+            results.put("started")
+            until(lambda: client.portal.is_closing)
+            with client.lock(end.key("lock")):
+                results.put((client.increment(end.key("n")), client.get(end.key("n")).value))
+
+        results.get(timeout=SOON_S)
+    assert results.get_nowait() == (1, b"1")
+
+
+def test_closing_keeps_the_lock_until_a_thread_has_ended(trimaran_url, tmp_path, monkeypatch):
+    runs, finish = [], threading.Event()
+    monkeypatch.setattr(workers, "DRAIN_S", 0)
+    with trimaran.connect_blocking(trimaran_url) as client, trimaran.connect_blocking(trimaran_url) as other:
+        client.periodic(str(tmp_path), HOUR, lambda run: (runs.append(run), finish.wait(SOON_S)))
+        until(lambda: runs)
+        closing = in_thread(client.close)
+        until(lambda: runs[0].lost)
+        assert (other.periodic(str(tmp_path), HOUR).last_run().state, closing.done()) == ("running", False)
+        finish.set()
+        closing.result(SOON_S)
+        assert other.periodic(str(tmp_path), HOUR).last_run().state == "succeeded"
+
+
+def test_async_function_of_a_blocking_client_runs_under_asyncio_and_is_cancelled():
+    with trimaran.open_node_blocking(storage="memory") as node:
+        job = node.periodic("job", HOUR)
+
+        @job
+        async def work():
+            node.delete_prefix("job.periodic/")
+            try:
+                await asyncio.Future()
+            finally:
+                node.put("cancelled", b"")
+
+        until(lambda: node.get("cancelled"))
+        job.stop()
+        assert job.last_run().state == "interrupted"
+
+
+def test_job_can_stop_itself_but_not_close_its_client():
+    with trimaran.open_node_blocking(storage="memory") as node:
+        job = node.periodic("job", HOUR)
+        job.start(lambda: (job.stop(), node.close()))
+        assert "cannot close its own client" in until(lambda: job.last_run() and job.last_run().error)
+    job.stop()
+
+
+def test_job_keeps_its_client_open(clock):
+    runs, node = [], trimaran.open_node_blocking(storage="memory")
+    node.periodic("job", HOUR, runs.append)
+    runner, node = node.portal._runner, None
+    gc.collect()
+    until(lambda: runs)
+    assert not runner.is_closing
+    runner.close().result(SOON_S)
+
+
+def test_job_waits_out_a_full_store(caplog):
+    runs = []
+    with trimaran.open_node_blocking(storage="memory", quota_backend_bytes=100_000, auto_disarm_nospace=False) as node:
+        with pytest.raises(errors.NoSpace):
+            node.put("k", bytes(200_000))
+        until(node.maintenance.alarms)
+        node.periodic("job", HOUR, runs.append)
+        until(lambda: "cannot run: NoSpace" in caplog.text)
+        assert not runs
+        node.maintenance.disarm()
+        until(lambda: runs)
+
+
+@pytest.mark.parametrize(
+    ("every", "function", "text"),
+    [
+        (0, print, "every must be between"),
+        (float("nan"), print, "every must be between"),
+        ("* * * * *", print, "function for the next time"),
+        (lambda after: after, print, "must return a time after"),
+        (lambda after: hourly(after).replace(tzinfo=None), print, "with a time zone"),
+        (HOUR, lambda _a, _b: None, "no argument"),
+        (HOUR, lambda: (yield), "ordinary or async"),
+    ],
+)
+def test_mistakes_are_raised_at_the_call(every, function, text):
+    with trimaran.open_node_blocking(storage="memory") as node, pytest.raises((TypeError, ValueError), match=text):
+        node.periodic("job", every, function)
