@@ -1,4 +1,4 @@
-"""Codecs for values that are not bytes: text, JSON, pydantic models and dataclasses.
+"""Codecs for values: text, JSON, built-in types, pydantic models and dataclasses.
 
 Invariant: each of them raises an error instead of encoding a value that it would decode as a different one.
 """
@@ -10,7 +10,7 @@ from codecs import BOM_UTF8
 from collections.abc import Callable
 from dataclasses import is_dataclass
 from functools import cache, partial
-from typing import Any, Generic, Protocol, TypeVar
+from typing import Any, Generic, Protocol, TypeVar, get_args, get_origin
 
 from trimaran_client.aliases import Aliases
 from trimaran_client.round_trip import check_round_trip
@@ -34,6 +34,31 @@ class Text:
         return data.decode()
 
 
+class _Bytes:
+    def encode(self, value: bytes) -> bytes:
+        if not isinstance(value, bytes):
+            raise TypeError(f"expected bytes, got {type(value).__name__}")
+        return value
+
+    def decode(self, data: bytes) -> bytes:
+        return data
+
+
+class _Integer:
+    """A decimal number of any size. Reads all that `increment` does (counting.py), such as "007", which is not JSON."""
+
+    def encode(self, value: int) -> bytes:
+        if not isinstance(value, int) or isinstance(value, bool):
+            raise TypeError(f"expected an int, got {type(value).__name__}")
+        return b"%d" % value
+
+    def decode(self, data: bytes) -> int:
+        try:
+            return int(data)
+        except ValueError:  # its message has the value, which may be secret
+            raise ValueError("the value is not a decimal integer") from None
+
+
 class Json:
     """Compact JSON with sorted keys, so that equal values have equal bytes. A tuple is read back as a list."""
 
@@ -49,19 +74,20 @@ class Json:
 
 TEXT = Text()
 JSON = Json()
+_PLAIN: dict[type, Codec[Any]] = {str: TEXT, bytes: _Bytes(), int: _Integer()}
 
 
 class Model(Generic[V]):
-    """JSON that is validated against a class. pydantic validates its own classes, and msgspec plain dataclasses.
+    """JSON that is validated against a class. pydantic validates its own classes, and msgspec all others.
 
     Both raise a subclass of ValueError.
     """
 
     def __init__(self, kind: type[V]) -> None:
-        self._kind = kind
+        self._kind = _built_in(kind) or kind
         self._dump: Callable[[V], bytes]
         self._load: Callable[[bytes], V]
-        if _is_pydantic(kind):
+        if _has_pydantic(kind):
             from pydantic import TypeAdapter
 
             adapter = TypeAdapter(kind)
@@ -74,7 +100,7 @@ class Model(Generic[V]):
             self._dump, self._load = msgspec.json.encode, msgspec.json.Decoder(kind).decode
 
     def encode(self, value: V) -> bytes:
-        if not isinstance(value, self._kind):
+        if not isinstance(value, (int, float) if self._kind is float else self._kind):
             raise TypeError(f"expected a {self._kind.__name__}, got {type(value).__name__}")
         data = self._dump(value)
         check_round_trip(value, self._load(data))
@@ -86,12 +112,16 @@ class Model(Generic[V]):
 
 def codec_of(given: Codec[V] | type[V]) -> Codec[V]:
     """Raises TypeError."""
-    codec: Any = TEXT if given is str else given
+    codec: Any = _PLAIN.get(given, given) if isinstance(given, type) else given
     methods = [hasattr(codec, name) for name in ("encode", "decode")]
     if isinstance(given, type) and not all(methods) and (is_dataclass(given) or _is_pydantic(given)):
         return Model(given)
     if not any(methods):
-        raise TypeError(f"expected a codec such as JSON or TEXT, a dataclass or a pydantic 2 model, got {given!r}")
+        if _built_in(given):
+            return Model(codec)
+        raise TypeError(
+            f"expected a codec such as JSON or TEXT, a type such as int or dict, a dataclass or a pydantic 2 model, got {given!r}"
+        )
     found: Codec[V] = codec
     return found
 
@@ -103,6 +133,18 @@ def decoded(codec: Codec[V], kv: KeyValue) -> V:
     except Exception as error:
         error.add_note(f"in the value of key {kv.key!r} at revision {kv.mod_revision}")
         raise
+
+
+def _built_in(kind: object) -> type | None:
+    """The class of its values, if that is one that is stored as JSON: list for `list[int]`, dict for a TypedDict."""
+    origin: Any = get_origin(kind) or kind
+    if hasattr(origin, "__required_keys__"):  # typing.is_typeddict misses those of typing_extensions
+        return dict
+    return origin if origin in (float, bool, list, dict) else None
+
+
+def _has_pydantic(kind: type) -> bool:
+    return _is_pydantic(kind) or any(map(_has_pydantic, get_args(kind)))
 
 
 def _is_pydantic(kind: type) -> bool:

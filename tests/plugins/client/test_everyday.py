@@ -135,7 +135,7 @@ async def test_dataclass_is_validated_when_written_and_read(end):
                 await view.get(key)
         assert (await view.delete(key)).deleted == 1
         with pytest.raises(TypeError, match="expected a codec"):
-            client.typed(int)
+            client.typed(object)
 
 
 @pytest.mark.parametrize("typed", ["JSON", "Limits"])
