@@ -3,7 +3,7 @@
 Put `pytest_plugins = ["trimaran_testing.fixtures"]` into the top conftest.py. Nothing registers itself with pytest, so
 other test suites are not affected. Stores are in memory, the system chooses the ports, logs go to `logging` as
 "trimaran". The server runs in a thread of the test process: it starts in a fraction of a second, and child processes
-can connect to it as to any other server.
+can connect to it as to any other server. Only `trimaran_store` is on disk, and has a process of its own.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from trimaran_client import BlockingClient, NodeSettings, open_node_blocking
+from trimaran_client import BlockingClient, NodeSettings, open_node_blocking, open_store_blocking
 from trimaran_testing.backends import chosen as chosen
 from trimaran_testing.backends import chosen_settings
 from trimaran_testing.failover import AsyncioTestCluster, BlockingTestCluster, open_cluster_blocking
@@ -85,6 +85,22 @@ def trimaran_node(trimaran_settings: NodeSettings) -> Iterator[BlockingClient]:
     """The test's own node, empty and without a socket, as a blocking client."""
     with open_node_blocking(**trimaran_settings) as client:
         yield client
+
+
+@pytest.fixture
+def trimaran_store_dir(tmp_path: Path) -> Path:
+    """The directory of the test's own shared store: `async with trimaran.open_store(trimaran_store_dir) as store`."""
+    return tmp_path / "trimaran-store"
+
+
+@pytest.fixture
+def trimaran_store(trimaran_store_dir: Path) -> Iterator[BlockingClient]:
+    """The test's own shared store, empty, as a blocking client. Other processes can open `trimaran_store_dir`.
+
+    It has the default settings. Its host exits with the test, or with the last process that still has the store open.
+    """
+    with open_store_blocking(trimaran_store_dir) as store:
+        yield store
 
 
 @pytest.fixture
