@@ -141,7 +141,7 @@ def test_lock_is_held_until_ctrl_c_and_then_released(server: Server) -> None:
     with process(server, "lock", "held") as started:
         key = lines(started, 2)[0]
         assert key.startswith("held/")
-        assert do(server, "get", key) == f"{key}\n\n"
+        assert do(server, "get", key).endswith(f":{started.pid}\n")
         with process(server, "lock", "held") as second:
             started.send_signal(signal.SIGINT)
             assert ended(started) == (0, "")

@@ -14,6 +14,9 @@ EXIT_BAD_CONNECTION = 2
 EXIT_INVALID_INPUT = 3
 EXIT_BAD_FEATURE = 4
 EXIT_INTERRUPTED = 5
+#: Those of `lock` are not etcdctl's. Few programs use them; 75 is EX_TEMPFAIL in sysexits.h.
+EXIT_LOCK_BUSY = 75
+EXIT_LOCK_LOST = 76
 EXIT_BAD_ARGS = 128
 #: The exit code that shells use for a program that was terminated by SIGINT.
 EXIT_SIGINT = 130

@@ -11,11 +11,13 @@ from trimaran_cli.ctl.session import call
 from trimaran_client.remote.connecting import RemoteClient
 
 
-async def show_key(settings: Settings, client: RemoteClient, key: bytes, lost: str) -> None:
+async def show_key(settings: Settings, client: RemoteClient, key: bytes, lost: str, *, with_value: bool = True) -> None:
     """Raises Failed with the text `lost` if the key does not exist."""
     response = await call(client, "KV/Range", pb.RangeRequest(key=key), pb.RangeResponse)
     if not response.kvs:
         raise Failed(lost)
+    if not with_value:
+        response.kvs[0].value = b""
     show(
         settings,
         response,

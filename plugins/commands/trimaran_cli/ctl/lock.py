@@ -8,15 +8,18 @@ from __future__ import annotations
 import os
 import signal
 from collections.abc import Sequence
+from contextlib import ExitStack
 
 import click
-import trio
 
-from trimaran_cli.ctl.exits import EXIT_ERROR, Failed, bad_args
+from trimaran.api.errors import ApiError
+from trimaran_cli.ctl.exits import EXIT_ERROR, EXIT_LOCK_BUSY, Failed, bad_args
 from trimaran_cli.ctl.flags import Settings, command
 from trimaran_cli.ctl.holding import show_key
+from trimaran_cli.ctl.lock_program import ending_signals, run_program
 from trimaran_cli.ctl.session import run, until_signal
 from trimaran_cli.ctl.values import Int64
+from trimaran_cli.values import Duration
 from trimaran_client.client import Session
 from trimaran_client.locks.mutex import Mutex
 from trimaran_client.remote.connecting import RemoteClient
@@ -30,58 +33,86 @@ from trimaran_client.remote.connecting import RemoteClient
     show_default=True,
     help="Seconds after which the lock is released if its holder dies.",
 )
-def lock(settings: Settings, words: tuple[str, ...], program: list[str] | None, ttl: int) -> None:
+@click.option(
+    "--timeout",
+    type=Duration(),
+    help="Exit with code 75 if the lock is still taken after this time, such as 30s. 0 tries once.",
+)
+@click.option("--label", help="How others see this holder. The default is HOST:PID.")
+def lock(
+    settings: Settings,
+    words: tuple[str, ...],
+    program: list[str] | None,
+    ttl: int,
+    timeout: float | None,
+    label: str | None,
+) -> None:
     """Acquire the lock NAME and hold it until Ctrl-C, or while PROGRAM runs. The exit code is then PROGRAM's.
 
     PROGRAM gets the variables ETCD_LOCK_KEY and ETCD_LOCK_REV. Put its own flags after `--`.
+    Signals are forwarded to it. If the lock is lost, its process group is stopped, and the exit code is 76.
     """
     if not words:
         bad_args("lock takes a lock name argument and an optional command to execute")
-    run(settings, LockHolder(settings, words[0], [*words[1:], *(program or [])], ttl).run)
+    run(settings, LockHolder(settings, words[0], [*words[1:], *(program or [])], ttl, timeout, label).run)
 
 
 class LockHolder:
-    def __init__(self, settings: Settings, name: str, program: Sequence[str], ttl_s: int) -> None:
+    def __init__(
+        self,
+        settings: Settings,
+        name: str,
+        program: Sequence[str],
+        ttl_s: int,
+        timeout_s: float | None = None,
+        label: str | None = None,
+    ) -> None:
         self._settings = settings
         self._name = os.fsencode(name)
         self._program = program
         self._ttl_s = ttl_s
+        self._timeout_s = timeout_s
+        self._label = label
         self._held = False
         self._failure: Failed | None = None
 
     async def run(self, client: RemoteClient) -> None:
         # A signal does not cancel this outer part, so the lease is revoked before the connections are closed.
-        async with client.session(ttl_s=self._ttl_s) as session:
-            signalled = await until_signal(lambda: self._hold(client, session))
+        with ExitStack() as restore:
+            async with client.session(ttl_s=self._ttl_s) as session:
+                if self._program:  # a signal that just misses it must not interrupt the release or change the exit code
+                    for number in ending_signals():
+                        restore.callback(signal.signal, number, signal.signal(number, lambda *_: None))
+                signalled = await until_signal(lambda: self._hold(client, session), *ending_signals())
         if self._failure is not None:
             raise self._failure
         if signalled and not self._held:
             raise Failed("context canceled")
 
     async def _hold(self, client: RemoteClient, session: Session) -> None:
-        """If cancelled, it releases the lock before it returns."""
-        async with session.lock(self._name) as mutex:
-            self._held = True
-            if self._program:
-                self._failure = await self._run_program(mutex)
-                return
-            await show_key(self._settings, client, mutex.key, "lock lost on init")
-            await mutex.wait_lost()
-            self._failure = Failed("session expired")
+        """The end of the session releases the lock."""
+        mutex = session.lock(self._name, label=self._label)
+        try:
+            await mutex.acquire(timeout_s=self._timeout_s)
+        except ApiError:  # some are also a TimeoutError, but an outage must not look like another holder
+            raise
+        except TimeoutError as error:
+            self._failure = Failed(str(error), EXIT_LOCK_BUSY)
+            return
+        if self._program:
+            self._failure = await self._run_program(mutex)
+        self._held = True  # only now, so that a signal just before the program's start is not a success
+        if self._program:
+            return
+        await show_key(self._settings, client, mutex.key, "lock lost on init", with_value=False)
+        await mutex.wait_lost()
+        self._failure = Failed("session expired")
 
     async def _run_program(self, mutex: Mutex) -> Failed | None:
-        environment = {
-            "ETCD_LOCK_KEY": os.fsdecode(mutex.key),
-            "ETCD_LOCK_REV": str(mutex.fencing_token),
-            **os.environ,
-        }
-        # The program also gets signals from the terminal, and decides whether to exit.
-        with trio.CancelScope(shield=True):
-            try:
-                done = await trio.run_process(list(self._program), env=environment, check=False)
-            except OSError as error:
-                return Failed(f'exec: "{self._program[0]}": {error.strerror}', EXIT_ERROR)
-        return _failure(done.returncode)
+        try:
+            return _failure(await run_program(self._program, mutex))
+        except OSError as error:
+            return Failed(f'exec: "{self._program[0]}": {error.strerror}', EXIT_ERROR)
 
 
 def _failure(returncode: int) -> Failed | None:

@@ -164,10 +164,10 @@ def ask(settings: Settings, method: str, request: Message, response: type[M], ex
     return run(settings, work, exit_code)
 
 
-async def until_signal(work: Callable[[], Awaitable[None]]) -> bool:
-    """Run `work` until SIGINT or SIGTERM cancels it. Returns whether a signal came, after `work` has cleaned up."""
+async def until_signal(work: Callable[[], Awaitable[None]], *others: int) -> bool:
+    """Run `work` until SIGINT, SIGTERM or one of `others` cancels it. Returns whether one came, after its clean-up."""
     signalled = False
-    with trio.open_signal_receiver(signal.SIGINT, signal.SIGTERM) as signals:
+    with trio.open_signal_receiver(signal.SIGINT, signal.SIGTERM, *others) as signals:
         async with trio.open_nursery() as nursery:
 
             async def wait_for_signal() -> None:

@@ -1,0 +1,97 @@
+"""Runs the program of `trimaran lock` for as long as the lock is held.
+
+Invariant: its process group is killed before the lease can expire, and before the lock is released.
+"""
+
+from __future__ import annotations
+
+import os
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import AsyncIterator, Sequence
+from contextlib import ExitStack, suppress
+
+import trio
+
+from trimaran_cli.ctl import lock_watchdog
+from trimaran_cli.ctl.exits import EXIT_LOCK_LOST, Failed
+from trimaran_cli.ctl.lock_job import NEEDS_TERMINAL, Job
+from trimaran_client import lease_expiry
+from trimaran_client.locks.mutex import Mutex
+
+#: How often the lock is checked, and how long before the lease's end the watchdog acts.
+_TICK_S = 0.1
+_GRACE_S_MAX = 5
+
+
+def ending_signals() -> list[int]:
+    return [signal.SIGINT, signal.SIGTERM, *_heeded(signal.SIGHUP, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2)]
+
+
+def _heeded(*numbers: int) -> list[int]:
+    """An ignored signal, as under nohup, stays ignored, also in the program."""
+    return [number for number in numbers if signal.getsignal(number) is not signal.SIG_IGN]
+
+
+async def run_program(program: Sequence[str], mutex: Mutex) -> int:
+    """Returns its code as `Popen.wait` does. Raises OSError if it cannot start, and Failed if the lock is lost."""
+    numbers = [*ending_signals(), signal.SIGCHLD, *_heeded(signal.SIGWINCH, signal.SIGTSTP, *NEEDS_TERMINAL)]
+    await trio.lowlevel.checkpoint()
+    with trio.open_signal_receiver(*numbers) as signals, ExitStack() as stack:
+        return await _Supervisor(mutex, signals, stack).run(program)
+
+
+class _Supervisor:
+    def __init__(self, mutex: Mutex, signals: AsyncIterator[int], stack: ExitStack) -> None:
+        self._mutex = mutex
+        self._signals = signals
+        # A renewal is due with two thirds of the TTL left, so this leaves it almost half of the TTL to succeed.
+        self._grace_s = min(mutex.session.ttl_s / 5, _GRACE_S_MAX)
+        script = [sys.executable, "-I", "-S", lock_watchdog.__file__]
+        self._watchdog = stack.enter_context(
+            subprocess.Popen(script, stdin=subprocess.PIPE, bufsize=0, start_new_session=True)  # noqa: S603  # our own script
+        )
+        stack.callback(self._watchdog.kill)
+        self._job = Job(stack)
+
+    async def run(self, program: Sequence[str]) -> int:
+        variables = {"ETCD_LOCK_KEY": os.fsdecode(self._mutex.key), "ETCD_LOCK_REV": str(self._mutex.fencing_token)}
+        self._mutex.check()
+        self._feed_watchdog()
+        self._job.start(program, {**variables, **os.environ})
+        while (code := self._job.poll()) is None and not self._is_lost():
+            await self._tick()
+        is_lost = self._is_lost()
+        await self._terminate()
+        if code is None or is_lost:
+            text = f'lock lost: its key was deleted or its lease was not renewed, so "{program[0]}" was stopped'
+            raise Failed(text, EXIT_LOCK_LOST)
+        return code
+
+    async def _terminate(self) -> None:
+        self._job.send(signal.SIGTERM)
+        self._job.send(signal.SIGCONT)  # a suspended process cannot handle SIGTERM
+        with trio.move_on_after(min(self._grace_s, max(0, self._left_s()))):
+            while self._job.poll() is None or self._job.send(0):
+                await self._tick()
+
+    async def _tick(self) -> None:
+        self._job.send(0)  # forgets an empty group
+        self._feed_watchdog()
+        with trio.move_on_after(_TICK_S):
+            if (number := await anext(self._signals)) != signal.SIGCHLD:
+                self._job.forward(number)
+
+    def _is_lost(self) -> bool:
+        return self._mutex.lost or self._left_s() <= self._grace_s or self._watchdog.poll() == 0
+
+    def _left_s(self) -> float:
+        return self._mutex.session._lease.ends_at - lease_expiry.now() - _TICK_S
+
+    def _feed_watchdog(self) -> None:
+        assert self._watchdog.stdin is not None
+        line = " ".join(map(str, [time.monotonic() + self._left_s(), *self._job.groups]))
+        with suppress(BrokenPipeError):
+            self._watchdog.stdin.write(f"{line}\n".encode())
