@@ -36,6 +36,11 @@ GROUPS: Final = {
             "Campaign with PROPOSAL, lead until Ctrl-C, then resign; or print the leaders.",
             "trimaran_cli.ctl.elect:elect",
         ),
+        Command(
+            "dead-letter",
+            "List and requeue the dead letters of a work queue.",
+            "trimaran_cli.ctl.dead_letter:dead_letter",
+        ),
     ),
     "Diagnose problems": (
         Command(
@@ -49,7 +54,7 @@ GROUPS: Final = {
         Command("top", "Show which clients, keys and plugins keep the cluster busy.", "trimaran_cli.ctl.top:top"),
         Command(
             "list",
-            "List the open connections, watches or leases, with their clients.",
+            "List connections, watches, leases, locks, periodic jobs or queues.",
             "trimaran_cli.ctl.listing:list_",
         ),
         Command("usage", "Show which key prefixes fill the store, largest first.", "trimaran_cli.ctl.usage:usage"),
@@ -118,7 +123,7 @@ GROUPS: Final = {
 }
 #: Names added after the commands hook was released. They yield to the plugins and abbreviations that were in use then.
 LATER_NAMES: Final = frozenset(
-    {"backup", "doctor", "export", "history", "import", "list", "ls", "revert", "salvage", "top"}
+    {"backup", "dead-letter", "doctor", "export", "history", "import", "list", "ls", "revert", "salvage", "top"}
 )
 
 

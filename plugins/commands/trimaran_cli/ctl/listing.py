@@ -1,4 +1,4 @@
-"""`trimaran list`: the open connections, watches and leases of the whole cluster."""
+"""`trimaran list`: the open connections, watches and leases of the whole cluster. recipe_lists.py has the rest."""
 
 from __future__ import annotations
 
@@ -27,6 +27,7 @@ from trimaran_cli.ctl.grammar import CtlGroup, flag
 from trimaran_cli.ctl.printer import Table, emit, show_json, show_table, unsupported
 from trimaran_cli.ctl.printer_keys import key_text, printable
 from trimaran_cli.ctl.ranges import key_range, one_key
+from trimaran_cli.ctl.recipe_lists import locks, periodic, queues
 from trimaran_cli.ctl.session import run
 
 M = TypeVar("M", bound=Message)
@@ -42,11 +43,18 @@ _limit = click.option(
 _prefix = flag("--prefix", help="Match all keys that begin with KEY.")
 
 
-@click.group("list", cls=CtlGroup)
-def list_() -> None:
-    """List the open connections, watches or leases, with their clients.
+class _Lists(CtlGroup):
+    def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
+        """Scripts that were written for 0.5, which has no `locks`, may abbreviate `leases` as `l`."""
+        return super().get_command(ctx, "leases" if cmd_name == "l" else cmd_name)
 
-    The lists cover all members, and need admin permission.
+
+@click.group("list", cls=_Lists)
+def list_() -> None:
+    """List connections, watches, leases, locks, periodic jobs or queues.
+
+    The first three cover all members, and need admin permission. The others scan the keys under a prefix, need read
+    permission for it, and also work with etcd.
     """
 
 
@@ -167,5 +175,5 @@ def _lease_keys(settings: Settings, lease: pb.LeaseInfo) -> str:
     return ", ".join(shown) + (f" and {more:,} more" if more > 0 else "") if shown else "-"
 
 
-for each in (connections, watches, leases):
+for each in (connections, watches, leases, locks, periodic, queues):
     list_.add_command(each)

@@ -1,0 +1,47 @@
+"""`trimaran list locks`, `list periodic` and `list queues`."""
+
+from __future__ import annotations
+
+from trimaran_cli.ctl.exits import bad_args
+from trimaran_cli.ctl.flags import Settings, command
+from trimaran_cli.ctl.ranges import key_bytes
+from trimaran_cli.ctl.recipe_scan import RecipeScan
+from trimaran_cli.ctl.rows import limit_option, list_rows
+
+
+@command("locks", words="[PREFIX]")
+@limit_option
+def locks(settings: Settings, words: tuple[str, ...], limit: int) -> None:
+    """List the locks and elections under PREFIX: each holder, and then its waiters in order.
+
+    The holder of an election is its leader, and the label is the candidate's value.
+    """
+    prefix, fields = _prefix(words), ("name", "role", "label", "lease", "token")
+    list_rows(settings, "locks", fields, limit, lambda client, most: RecipeScan(client, prefix, most).locks())
+
+
+@command("periodic", words="[PREFIX]")
+@limit_option
+def periodic(settings: Settings, words: tuple[str, ...], limit: int) -> None:
+    """List the periodic jobs under PREFIX, with their last run and the time of the next."""
+    prefix, fields = _prefix(words), ("name", "state", "started", "ended", "next", "label", "error")
+    list_rows(
+        settings, "periodic jobs", fields, limit, lambda client, most: RecipeScan(client, prefix, most).periodic_jobs()
+    )
+
+
+@command("queues", words="[PREFIX]")
+@limit_option
+def queues(settings: Settings, words: tuple[str, ...], limit: int) -> None:
+    """List the queues under PREFIX, with their depth and their number of dead letters.
+
+    The depth includes jobs that are delayed or that a consumer has taken, but no dead letters.
+    """
+    prefix, fields = _prefix(words), ("name", "kind", "depth", "taken", "dead")
+    list_rows(settings, "queues", fields, limit, lambda client, most: RecipeScan(client, prefix, most).queues())
+
+
+def _prefix(words: tuple[str, ...]) -> bytes:
+    if len(words) > 1:
+        bad_args(f"expected at most one prefix, got {len(words)} arguments")
+    return key_bytes(words[0] if words else "")
