@@ -11,15 +11,17 @@ import { members } from "./members.js";
 import { overview } from "./overview.js";
 import { pluginViews } from "./plugins.js";
 import { problem } from "./problem.js";
+import { recipes } from "./recipes.js";
 import { currentRoute, remember } from "./route.js";
 import { top } from "./top.js";
 import { users } from "./users.js";
 import { watch } from "./watch.js";
 
 /** Each view: a function (place, context) that fills its place and runs until context.signal. */
-const VIEWS = { overview, top, members, keys, watch, leases, users, alarms };
+const VIEWS = { overview, top, members, keys, watch, leases, recipes, users, alarms };
 const TITLES = {
-  overview: "Overview", top: "Top", members: "Members", keys: "Keys", watch: "Watch", leases: "Leases", users: "Users", alarms: "Alarms",
+  overview: "Overview", top: "Top", members: "Members", keys: "Keys", watch: "Watch", leases: "Leases", recipes: "Locks and jobs",
+  users: "Users", alarms: "Alarms",
 };
 
 /** gRPC's status code. */

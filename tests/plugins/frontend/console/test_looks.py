@@ -17,7 +17,7 @@ from tests.servers import Server, running, trimaran
 
 pytestmark = pytest.mark.long
 
-VIEWS = ("overview", "top", "members", "keys", "watch", "leases", "users", "alarms")
+VIEWS = ("overview", "top", "members", "keys", "watch", "leases", "recipes", "users", "alarms")
 
 
 @pytest.fixture(scope="module")
