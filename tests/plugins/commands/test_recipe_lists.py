@@ -66,6 +66,16 @@ def test_limit_keeps_the_first_rows_and_says_so(store, words):
     assert "raise --limit" in outcome.err
 
 
+def test_lists_are_the_same_if_pages_have_no_leases_as_in_etcd_3_7(store, monkeypatch):
+    expected, next_page = {noun: listed(store, "list", noun) for noun in ("locks", "queues")}, Pages.next_page
+
+    async def without_leases(pages):
+        return [kv._replace(lease=0) for kv in await next_page(pages)]
+
+    monkeypatch.setattr(Pages, "next_page", without_leases)
+    assert {noun: listed(store, "list", noun) for noun in expected} == expected
+
+
 def test_a_scan_reads_one_revision(store, monkeypatch):
     queue, next_page = store.client.queue("growing"), Pages.next_page
     for _ in range(20):

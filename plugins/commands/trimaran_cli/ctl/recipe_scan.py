@@ -16,13 +16,14 @@ from trimaran_client.client import Client
 from trimaran_client.locks.deadline import first_of
 from trimaran_client.periodic.record import SUFFIX, Record
 from trimaran_client.queues.job_keys import QueueKeys
-from trimaran_client.requests import prefix_bounds
+from trimaran_client.requests import Get, prefix_bounds
 from trimaran_client.scanning import Pages
 from trimaran_client.values import KeyValue
 from trimaran_support.times import format_time
 
 _JOB: Final = re.compile(rb"(.*)/(jobs|claims|\.dead|(?:retries|delayed)/\d{16}/\d+)/\d{20}-[0-9a-f]{8}", re.DOTALL)
 _VALUE: Final = re.compile(rb"(.*)/(?:(\d{5}/(?:\+0*)?\d{16})|\d{19})", re.DOTALL)
+_MAYBE_CLAIM: Final = re.compile(rb"/-?[0-9a-f]{1,19}\Z")
 
 
 class RecipeScan:
@@ -91,7 +92,14 @@ class RecipeScan:
     async def _next_page(self) -> list[KeyValue]:
         page = await self._pages.next_page()
         self._pages.revision = self._pages.revision or self._pages.store_revision
-        return page
+        return await self._with_leases(page)
+
+    async def _with_leases(self, page: list[KeyValue]) -> list[KeyValue]:
+        """In etcd 3.7, a keys-only read omits leases unless it sorts by value."""
+        if any(kv.lease for kv in page) or not any(_MAYBE_CLAIM.search(kv.key) for kv in page):
+            return page
+        same = Get(page[0].key, page[-1].key + b"\0", revision=self._pages.revision, sort_by="value", keys_only=True)
+        return sorted(await self._client.request(same))
 
     async def _with_value(self, kv: KeyValue) -> KeyValue:
         return await self._client.get(kv.key, revision=self._pages.revision) or kv
