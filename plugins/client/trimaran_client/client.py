@@ -50,7 +50,7 @@ class Client(SessionClient):
         return Client(NamespaceBackend(self.backend, prefix))
 
     def typed(self, codec: Codec[V] | type[V]) -> CodecView[V]:
-        """Return a view that converts values: `client.typed(JSON)`, or with a dataclass or a pydantic model."""
+        """Return a view that converts values: `client.typed(JSON)`, or with a built-in type, a dataclass or a pydantic model."""
         return CodecView(self, codec)
 
     # -- recipes

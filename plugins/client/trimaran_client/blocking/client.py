@@ -119,7 +119,7 @@ class BlockingClient(Adapter[Client]):
         return BlockingClient.of(self.binding.view(make, is_direct=True))
 
     def typed(self, codec: Codec[V] | type[V]) -> BlockingCodecView[V]:
-        """Return a view that converts values: `client.typed(JSON)`, or with a dataclass or a pydantic model."""
+        """Return a view that converts values: `client.typed(JSON)`, or with a built-in type, a dataclass or a pydantic model."""
         return BlockingCodecView(self, codec)
 
     # -- reads

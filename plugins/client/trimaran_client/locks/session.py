@@ -181,6 +181,11 @@ class BaseSession:
 
     # -- for the other recipes
 
+    @property
+    def ends_at(self) -> float:
+        """When it is lost without another renewal, by `lease_expiry.now`."""
+        return self._lease.ends_at
+
     def reserve(self, key: bytes) -> None:
         """Reserve `key` for one claim of this session. Raises RuntimeError if it is already reserved."""
         self._lifetime.check()

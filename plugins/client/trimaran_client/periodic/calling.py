@@ -60,12 +60,15 @@ class JobFunction:
             claim.check()
             result: object = self._function(*arguments)
         else:
-            result = await anyio.to_thread.run_sync(self._in_thread, claim, arguments, limiter=anyio.CapacityLimiter(1))
+            [result] = await anyio.to_thread.run_sync(
+                self._in_thread, claim, arguments, limiter=anyio.CapacityLimiter(1)
+            )
         if inspect.isawaitable(result):
             with claim.cancel_on_loss():
                 await result
 
-    def _in_thread(self, claim: Claim, arguments: list[Run]) -> object:
+    def _in_thread(self, claim: Claim, arguments: list[Run]) -> list[object]:
+        """The result is in a list, because trio rejects a coroutine from a thread."""
         claim.check()
         try:
             result = self._function(*arguments)
@@ -75,9 +78,9 @@ class JobFunction:
             raise
         except BaseException as error:  # such as SystemExit, which would end the client's event loop
             if isinstance(error, SystemExit) and not error.code:
-                return None
+                return [None]
             raise RuntimeError(f"the function has raised {error!r}") from error
-        return result
+        return [result]
 
 
 async def _until_lost(claim: Claim, call: Awaitable[object]) -> None:

@@ -88,7 +88,7 @@ class _Supervisor:
         return self._mutex.lost or self._left_s() <= self._grace_s or self._watchdog.poll() == 0
 
     def _left_s(self) -> float:
-        return self._mutex.session._lease.ends_at - lease_expiry.now() - _TICK_S
+        return self._mutex.session.ends_at - lease_expiry.now() - _TICK_S
 
     def _feed_watchdog(self) -> None:
         assert self._watchdog.stdin is not None

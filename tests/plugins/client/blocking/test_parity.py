@@ -37,6 +37,7 @@ FOR_OTHER_MODULES = {
     "RemoteClient": {"aclose"},
     "Session": {
         "client",
+        "ends_at",
         "reserve",
         "add",
         "forget",

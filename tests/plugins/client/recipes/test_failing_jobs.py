@@ -3,11 +3,12 @@
 from contextlib import suppress
 from datetime import timedelta
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import anyio
 import pytest
 
-from tests.plugins.client.recipes.several import clients, completed_reads, keys
+from tests.plugins.client.recipes.several import clients, keys
 from trimaran import Put, errors
 from trimaran.recipes import DeadLetter, JobLost, QueueEmpty, WorkQueue
 from trimaran_client import Client, RangePage
@@ -282,8 +283,8 @@ async def test_delayed_job_waits_for_its_time(end, clock):
 async def test_waiting_consumer_notices_a_delayed_job_after_a_suspend(end, clock, monkeypatch):
     async def enqueue_and_suspend():
         await queue.enqueue(b"good", delay_s=3600)
-        reads = completed_reads(client, monkeypatch)
-        while len(reads) < 3:
+        monkeypatch.setattr(client, "txn", read := AsyncMock(wraps=client.txn))
+        while read.call_count < 3:
             await anyio.sleep(0.01)
         clock.now += 3600
 

@@ -271,11 +271,11 @@ def test_job_waits_out_a_full_store(caplog):
     with trimaran.open_node_blocking(storage="memory", quota_backend_bytes=100_000, auto_disarm_nospace=False) as node:
         with pytest.raises(errors.NoSpace):
             node.put("k", bytes(200_000))
-        until(node.maintenance.alarms)
+        [alarm] = until(node.maintenance.alarms)
         node.periodic("job", HOUR, runs.append)
         until(lambda: "cannot run: NoSpace" in caplog.text)
         assert not runs
-        node.maintenance.disarm()
+        node.maintenance.disarm(alarm)
         until(lambda: runs)
 
 

@@ -59,6 +59,7 @@ WORK = {
     "barrier": ("hold barrier", "wait", "release barrier"),
     "double barrier": ("enter", "leave"),
     "work queue": ("enqueue job", "take", "ack"),
+    "periodic job": ("last run",),
     "queue": ("enqueue", "dequeue"),
     "counter": ("increment", "stm", "put with a TTL", "put_if_missing", "increment with a TTL"),
     "leasing": ("leasing read", "leasing write"),
@@ -248,6 +249,43 @@ BUGS = [
         ),
         lambda plan: has(plan, "cache"),
         "cache: consistent",
+    ),
+    (
+        Mutation(
+            "a period is started without a comparison",
+            "trimaran_client.periodic.worker:Worker._replace",
+            "Key(key).value == old, ",
+            "",
+        ),
+        lambda plan: has(plan, "periodic job"),
+        "once per period",
+    ),
+    (
+        Mutation(
+            "a worker oversleeps",
+            "trimaran_client.periodic.worker:Worker._wait_until_due",
+            "wait_s + RESOLUTION_S",
+            "wait_s + 9",
+        ),
+        lambda plan: has(plan, "periodic job") and not plan.faults,
+        "no period skipped",
+    ),
+    (
+        Mutation("a delay is ignored", "trimaran_client.queues.job_keys:QueueKeys.new", "if delay_s <= 0", "if True"),
+        lambda plan: has(plan, "work queue"),
+        "no job early",
+    ),
+    (
+        Mutation(
+            "a queue is listed backwards", "trimaran_client.queues.oldest:read_oldest", "in oldest]", "in oldest][::-1]"
+        ),
+        lambda plan: has(plan, "queue"),
+        "first in, first out",
+    ),
+    (
+        Mutation("a nested lock waits", "trimaran_client.locks.uses:Uses.check_not_nested", "uses is self", "False"),
+        lambda plan: has(plan, "lock"),
+        "lock object",
     ),
     (
         Mutation("a barrier does not block", RECIPES + "barrier:Barrier.wait", "if page.kvs:", "if False:"),

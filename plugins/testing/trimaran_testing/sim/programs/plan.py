@@ -53,6 +53,10 @@ def name_of(client: PlannedClient) -> str:
     return f"client {client.number}"
 
 
+def has_wrong_clock(plan: RunPlan) -> bool:
+    return any(fault.kind.endswith("wall clock") for fault in plan.faults)
+
+
 def are_patient(plan: RunPlan) -> bool:
     """Whether its programs outlast a member's long pause: they know every member, wait long, and have long TTLs."""
     return Random(f"patient programs {plan.seed}").random() < 0.4
@@ -92,7 +96,10 @@ def with_programs(plan: RunPlan) -> RunPlan:
 
 
 def _with_recipes(plan: RunPlan, random: Random) -> RunPlan:
-    roles = [random.choice(each) for team in (random.choice(_HOLDING), random.choice(_OTHERS)) for each in team]
+    holding = random.choice(_HOLDING)
+    if Random(f"periodic {plan.seed}").random() < 1 / len(_HOLDING):  # drawn apart, so that most seeds keep their plans
+        holding = (("periodic job",),) * 3
+    roles = [random.choice(each) for team in (holding, random.choice(_OTHERS)) for each in team]
     think_us = random.choice((150_000, 400_000, 800_000))
     clients = [PlannedClient(number, role, think_us, _access(plan, role, random)) for number, role in enumerate(roles)]
     kinds = dict.fromkeys(fault.kind for fault in plan.faults)

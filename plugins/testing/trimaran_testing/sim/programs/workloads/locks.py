@@ -8,9 +8,11 @@ from functools import partial
 from itertools import groupby
 from typing import Any, Final
 
-from trimaran.api.errors import ElectionNoLeader
+from trimaran.api.errors import ApiError, ElectionNoLeader
 from trimaran.mvcc.revision import Revision
 from trimaran_client.client import Session
+from trimaran_client.locks.lock import Contender, Lock
+from trimaran_client.locks.mutex import Mutex
 from trimaran_client.recipes.rwmutex import RWMutex
 from trimaran_testing.sim.programs.program import Program
 from trimaran_testing.sim.programs.tasks import within
@@ -20,6 +22,7 @@ from trimaran_testing.sim.programs.workloads.holders import ALL, Holder, holding
 from trimaran_testing.sim.programs.workloads.sessions import RELEASE_S, Sessions, Use, leave
 from trimaran_testing.sim.violation import Violation
 
+LOCK_OBJECT: Final = "lock object"
 OBSERVED: Final = "observed in order"
 #: Of a recipe's own session. Its keys expire soon if the lease cannot be revoked.
 _TTL_S: Final = 3
@@ -47,9 +50,25 @@ class _Acquired:
         await self._lock.release()
 
 
+def _lock_objects(_world: object) -> dict[object, Lock]:
+    """So that programs reuse them."""
+    return {}
+
+
+async def _check_held(program: Program, lock: Lock, held: Mutex) -> None:
+    found = await program.attempt("holder", lock.holder)
+    if found and not held.lost and found.value != Contender(str(program), held.session.lease_id, held.fencing_token):
+        program.fail(LOCK_OBJECT, f"it holds the lock, but the holder is reported as {found.value}")
+    with suppress(RuntimeError):
+        with suppress(TimeoutError, ApiError):
+            await lock.__aenter__()
+        program.fail(LOCK_OBJECT, "a nested use was not refused")
+
+
 def _lock(program: Program, session: Session | None, name: bytes, timeout_s: float) -> tuple[Block, int]:
     if session is None:
-        return program.client.lock(name, ttl_s=_TTL_S, timeout_s=timeout_s), ALL
+        lock = program.client.lock(name, ttl_s=_TTL_S, timeout_s=timeout_s, label=str(program))
+        return program.world.programs.shared(_lock_objects).setdefault((program, name, timeout_s), lock), ALL
     return _Acquired(session, name, timeout_s), ALL
 
 
@@ -112,6 +131,8 @@ async def _use(program: Program, kind: str, recipes: Sequence[Recipe]) -> None:
                 entered = await program.attempt(f"acquire {kind}", block.__aenter__, limit_s)
                 sessions.note(use, entered)
                 if entered and entered.value is not None:
+                    if isinstance(block, Lock):
+                        await _check_held(program, block, entered.value)
                     await _hold(program, name, entered.value, share, use)
                     if is_own and program.habits.revokes_leases and random.random() < 0.5:
                         await until_lost(program, entered.value, partial(_revoke, program, entered.value.held.key))

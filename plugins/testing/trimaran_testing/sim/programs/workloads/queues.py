@@ -11,6 +11,8 @@ from trimaran_client.queues.priority_queue import PriorityQueue
 from trimaran_client.queues.queue import Queue, QueueEmpty
 from trimaran_client.queues.work_queue import WorkQueue
 from trimaran_client.requests import Put
+from trimaran_testing.sim.loop import SECOND_US
+from trimaran_testing.sim.programs.plan import has_wrong_clock
 from trimaran_testing.sim.programs.program import Program
 from trimaran_testing.sim.programs.tasks import TaskGroup, open_task_group
 from trimaran_testing.sim.programs.truth import Truth, value_of, values_of
@@ -24,6 +26,8 @@ if TYPE_CHECKING:
 
 NO_VALUE_LOST: Final = "no value lost"
 NO_JOB_LOST: Final = "no job lost"
+IN_ORDER: Final = "first in, first out"
+NOT_EARLY: Final = "no job early"
 _QUEUES, _JOBS, _DONE = b"r/queues/", b"r/jobs", b"r/done/"
 _ATTEMPTS_MAX: Final = 3
 
@@ -39,6 +43,7 @@ class _Values:
 
     def _check(self, truth: Truth) -> None:
         _check_not_overwritten(truth)
+        _check_order(truth)
         found = Counter([*self.taken, *filter(None, values_of(truth.final(_QUEUES)).values())])
         if twice := [value for value, times in found.items() if times > 1]:
             raise Violation(NO_VALUE_LOST, f"{twice} were taken twice, or are still in the queue")
@@ -54,6 +59,15 @@ def _check_not_overwritten(truth: Truth) -> None:
         if before and after and before != after:
             raise Violation(NO_VALUE_LOST, f"{before!r} in {record.key!r} was overwritten at revision {record.main}")
         queued[record.key] = after
+
+
+def _check_order(truth: Truth) -> None:
+    queued: dict[bytes, int] = {}
+    for record in truth.changes(_QUEUES + b"plain/"):
+        if not record.tombstone:
+            queued[record.key] = record.main
+        elif min(queued.values()) != queued.pop(record.key):
+            raise Violation(IN_ORDER, f"{record.key!r} was taken at revision {record.main}, before an older value")
 
 
 async def use_queues(program: Program) -> None:
@@ -133,6 +147,7 @@ class _Jobs:
     def __init__(self, world: World) -> None:
         self.enqueued: list[bytes] = []
         self.acknowledged: list[bytes] = []
+        self.due_us: dict[bytes, int] = {}
         world.programs.final_checks.append(self._check)
 
     def _check(self, truth: Truth) -> None:
@@ -158,8 +173,11 @@ async def use_work_queue(program: Program) -> None:
             letters = await program.attempt("dead letters", queue.dead_letters)
             for letter in letters.value if letters else ():
                 await program.attempt("requeue", partial(queue.requeue, letter.id))
-        elif await program.attempt("enqueue job", partial(queue.enqueue, value)):
-            jobs.enqueued.append(value)
+        else:
+            delay_s = 2 if drawn > 0.9 else 0
+            jobs.due_us[value] = program.world.loop.now_us + delay_s * SECOND_US - 1_000  # keys have milliseconds
+            if await program.attempt("enqueue job", partial(queue.enqueue, value, delay_s=delay_s)):
+                jobs.enqueued.append(value)
     fewest = 0
     while count := await program.repeat("count", queue.count):  # it never ends if a job is hidden
         if count < fewest:
@@ -176,6 +194,8 @@ async def _take(program: Program, queue: WorkQueue, jobs: _Jobs) -> None:
         "take", delivery.__aenter__, program.recipe_limit_s(timeout_s), expected=(QueueEmpty,)
     )
     if taken:
+        if program.world.loop.now_us < jobs.due_us[taken.value.value] and not has_wrong_clock(program.world.plan):
+            program.fail(NOT_EARLY, f"job {taken.value.value!r} was delivered before its delay had passed")
         error = await _process(program, taken.value, jobs)
         end = partial(delivery.__aexit__, type(error) if error else None, error, None)
         await program.attempt("end delivery", end, 2 * RELEASE_S)

@@ -1,0 +1,98 @@
+"""Three processes share a periodic job, and are killed, paused and redeployed at random."""
+
+import json
+import os
+import signal
+import subprocess
+import sys
+from collections import Counter
+from contextlib import ExitStack
+from itertools import pairwise
+from random import Random
+
+import pytest
+
+import trimaran
+from tests import servers
+from tests.plugins.client.embedded.programs import DEADLINE_S
+from tests.plugins.client.shared.hosts import until
+from trimaran_client.periodic.record import Record
+
+pytestmark = pytest.mark.long
+
+PERIOD_S = 0.4
+WORKER = f"""
+import json, os, signal, sys, time, trimaran
+signal.signal(signal.SIGTERM, lambda *_: sys.exit())
+store = trimaran.open_store_blocking(sys.argv[1], open_timeout_s=120)
+
+def note(*fields):
+    os.write(1, json.dumps(fields).encode() + b"\\n")
+
+@store.periodic("job", {PERIOD_S}, ttl_s=2, label=str(os.getpid()))
+def work(run):
+    note("start", run.fencing_token)
+    time.sleep({PERIOD_S / 2})
+    note("end", run.fencing_token)
+
+note("ready", os.getpid())
+while True:
+    time.sleep(1)
+"""
+
+
+@pytest.mark.parametrize("kind", ["shared", servers.ETCD])
+def test_workers_under_faults_start_each_period_at_most_once(tmp_path, kind):
+    def noted(event):
+        lines = (tmp_path / "events").read_text().split("\n")[:-1]
+        return [number for name, number in map(json.loads, lines) if name == event]
+
+    def deploy():
+        command = [sys.executable, "-c", WORKER, location]
+        process = stack.enter_context(subprocess.Popen(command, stdout=events, env=servers.child_environment()))
+        stack.callback(process.kill)
+        until(lambda: process.pid in noted("ready"))
+        workers[str(process.pid)] = process
+
+    def next_run():
+        count = len(noted("start"))
+        until(lambda: len(noted("start")) > count)
+        return store.periodic("job", PERIOD_S).last_run()
+
+    seed = os.environ.get("TRIMARAN_FAULT_SEED") or str(Random().randrange(1000))
+    sys.stdout.write(f"TRIMARAN_FAULT_SEED={seed}\n")
+    random, workers, harmed = Random(seed), {}, Counter()
+    with ExitStack() as stack:
+        events, location = stack.enter_context((tmp_path / "events").open("a")), str(tmp_path / "data")
+        if kind != "shared":
+            servers.require_tool("etcd")
+            location = stack.enter_context(servers.running(servers.etcd(tmp_path))).url
+        store = stack.enter_context(trimaran.open_store_blocking(location))
+        for fault in random.sample([signal.SIGKILL, signal.SIGSTOP, signal.SIGTERM] * 5, 15):
+            while len(workers) < 3:
+                deploy()
+            label = next_run().label
+            label = label if label in workers and random.random() < 0.6 else random.choice(list(workers))
+            workers[label].send_signal(fault)
+            harmed[label] += fault != signal.SIGTERM
+            if fault == signal.SIGSTOP:
+                next_run()
+                workers[label].send_signal(signal.SIGCONT)
+            else:
+                workers.pop(label).wait(DEADLINE_S)
+        for process in workers.values():
+            process.terminate()
+            assert process.wait(DEADLINE_S) == 0
+        with store.watch("job.periodic", start_revision=1) as watch:
+            history = [watch.next(DEADLINE_S).kv.value for _ in range(store.get("job.periodic").version)]
+    runs = list({run.token: run for value in history if (run := Record.decode(value).last)}.values())
+    started, ended = noted("start"), noted("end")
+    assert sorted(started) == [run.token for run in runs if run.token in started], "each start is stored, and unique"
+    assert Counter(run.label for run in runs if not (run.ended_at and run.token in ended)) <= harmed
+    for earlier, later in pairwise(runs):
+        periods = (later.due_at - earlier.due_at) / PERIOD_S
+        assert periods == pytest.approx(max(1, round(periods)), abs=0.01)
+        assert (earlier.ended_at or 0) <= later.started_at
+        assert 0 <= later.started_at - later.due_at <= PERIOD_S, (
+            "it was the current period, so only past ones are merged"
+        )
