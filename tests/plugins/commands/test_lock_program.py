@@ -66,14 +66,15 @@ def python(script):
 
 def test_signals_are_forwarded_and_the_lock_is_held_until_the_program_ends(store, name):
     script = "all = signal.valid_signals(); signal.pthread_sigmask(signal.SIG_BLOCK, all); print('ready')\n"
-    script += "for _ in range(6): print(signal.sigwait(all).name)\nexit(int(input()))"
-    with process(store, "lock", name, "--", *python(script), stdin=subprocess.PIPE) as command:
+    script += "for _ in range(7): print(signal.sigwait(all - {signal.SIGCONT}).name)\nexit(7)"
+    with process(store, "lock", name, "--", *python(script)) as command:
         assert lines(command, 1) == ["ready"]
         for each in SIGNALS:
             command.send_signal(signal.Signals[f"SIG{each}"])
             assert lines(command, 1) == [f"SIG{each}"]
         assert store.client.get_prefix(name).count == 1
-        assert ended(command, "7\n") == (7, "", "Error: exit status 7\n")
+        command.terminate()
+        assert ended(command) == (7, "SIGTERM\n", "Error: exit status 7\n")
     assert store.client.get_prefix(name).count == 0
 
 
@@ -146,13 +147,42 @@ def test_group_does_not_outlive_a_killed_command(store, name, first):
         assert ended(command) == (-signal.SIGKILL, "", "")
 
 
-def test_remaining_children_are_stopped_before_the_lock_is_released(store, name):
-    script = "signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])\n"
-    script += "if not os.fork(): print(signal.sigwait([signal.SIGTERM]).name); input()"
-    with process(store, "lock", "--ttl=60", name, "--", *python(script), stdin=subprocess.PIPE) as command:
+def test_lock_is_held_while_children_clean_up_after_a_signal(store, name):
+    script = "both = [signal.SIGTERM, signal.SIGUSR1]; signal.pthread_sigmask(signal.SIG_BLOCK, both)\n"
+    script += "parent = os.getppid(); print('ready'); first = signal.sigwait(both)\n"
+    script += "while os.getppid() == parent: time.sleep(0.01)\n"
+    script += "print(first.name); print(signal.sigwait(both).name)"
+    with process(store, "lock", name, "--", "sh", "-c", f"{shlex.join(python(script))}; true") as command:
+        assert lines(command, 1) == ["ready"]
+        command.terminate()
         assert lines(command, 1) == ["SIGTERM"]
         assert store.client.get_prefix(name).count == 1
-        assert ended(command, "\n") == (0, "", "")
+        command.send_signal(signal.SIGUSR1)
+        assert ended(command)[:2] == (255, "SIGUSR1\n")
+
+
+def test_program_has_no_input_and_may_leave_a_process_in_the_background(store, name, tmp_path):
+    script = f"cat; (until [ -e {tmp_path}/go ]; do sleep 0.05; done; echo alive) &"
+    with process(store, "lock", name, "--", "sh", "-c", script, stdin=subprocess.PIPE) as command:
+        command.wait(WITHIN_S)
+        (tmp_path / "go").touch()
+        assert ended(command) == (0, "alive\n", "")
+
+
+def test_nested_command_passes_its_own_key(store, name):
+    inner = [
+        sys.executable,
+        "-m",
+        "trimaran",
+        "--endpoints",
+        store.url,
+        "lock",
+        f"in-{name}",
+        "printenv",
+        "ETCD_LOCK_KEY",
+    ]
+    with process(store, "lock", name, "--", *inner) as command:
+        assert ended(command)[1].startswith(f"in-{name}/")
 
 
 def test_program_that_cannot_start_releases_the_lock(store, name, tmp_path):
@@ -203,7 +233,9 @@ def terminal(store, name):
             os.close(ours)
 
 
-SHOUT = shlex.join([sys.executable, "-uc", "print('ready'.upper()); [print(line.upper()) for line in open(0)]"])
+SHOUT = shlex.join(
+    [sys.executable, "-uc", "print('ready'.upper()); [print(line.upper()) for line in open('/dev/tty')]"]
+)
 
 
 @pytest.mark.parametrize(
@@ -218,7 +250,10 @@ def test_program_reads_the_terminal_and_obeys_ctrl_z_and_ctrl_c(terminal, line):
 
 
 def test_program_that_does_not_use_the_terminal_obeys_ctrl_z_and_ctrl_c(terminal):
-    terminal("""$LOCK sh -c 'trap "echo again$?" CONT; sleep 600 & echo ready$?; wait; wait' </dev/null\n""", "ready0")
+    terminal(
+        """$LOCK sh -c 'trap "echo again$?" CONT; env --default-signal sleep 600 & echo ready$?; wait; wait' \n""",
+        "ready0",
+    )
     terminal("\x1a", "Stopped")
     terminal("fg\n", "again0")
     terminal("\x03", "Error: signal: interrupt")
@@ -232,7 +267,7 @@ def test_background_command_stops_when_its_program_reads_the_terminal(terminal):
 
 def test_pager_gets_the_terminal_after_the_programs_prompt(terminal):
     terminal(
-        "$LOCK sh -c 'read a; echo $a; exec sleep 600' | sh -c 'read a; read b </dev/tty; echo $a$b'\none\ntwo\n",
+        "$LOCK sh -c 'read a </dev/tty; echo $a; exec sleep 600' | sh -c 'read a; read b </dev/tty; echo $a$b'\none\ntwo\n",
         "onetwo",
     )
     terminal("\x03", "Error: signal: interrupt")
@@ -240,5 +275,16 @@ def test_pager_gets_the_terminal_after_the_programs_prompt(terminal):
 
 def test_calling_script_gets_ctrl_c_and_the_terminal_back(terminal):
     terminal(f"""sh -c 'trap "a=one" INT; "$@"; read b; echo $a$b' - $LOCK {SHOUT}\n""", "READY")
+    terminal("typed\n", "TYPED")
     terminal("\x03", "Error: signal: interrupt")
     terminal("two\n", "onetwo")
+
+
+def test_program_inherits_descriptors(terminal):
+    terminal("$LOCK cat <(echo read$?)\n", "read0")
+
+
+def test_calling_script_gets_ctrl_c_even_if_the_program_handles_it(terminal):
+    program = """sh -c 'trap "exit 3" INT; echo ready$?; while :; do sleep 0.1; done'"""
+    terminal(f"""sh -c 'trap "a=got" INT; "$@"; echo $a$?' - $LOCK {program}\n""", "ready0")
+    terminal("\x03", "got3")

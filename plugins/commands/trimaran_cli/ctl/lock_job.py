@@ -1,7 +1,7 @@
 """A program in a process group of its own, which shares the command's terminal. Knows nothing of locks.
 
-Only one group can use a terminal at a time. The program gets it at the start if it is its input and output. Otherwise
-it goes to the group that tries to use it, so that both a password prompt and a pager in a pipeline work.
+Only one group can use a terminal at a time. It goes to the group that tries to use it, so that both a password prompt and
+a pager in a pipeline work.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import ExitStack, suppress
 
 NEEDS_TERMINAL = (signal.SIGTTIN, signal.SIGTTOU)
+_ENDING = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT)
 
 
 class Job:
@@ -20,7 +21,7 @@ class Job:
 
     def __init__(self, stack: ExitStack) -> None:
         self._stack = stack
-        self._was_interrupted = False
+        self._received: set[int] = set()
         # Another process founds the group: its ID is then known before the program runs, which can still call setsid.
         self._founder = stack.enter_context(
             subprocess.Popen(["/bin/sh", "-c", "read _"], stdin=subprocess.PIPE, process_group=0)
@@ -29,9 +30,10 @@ class Job:
         stack.callback(self._take_terminal)
 
     def start(self, program: Sequence[str], environment: Mapping[str, str]) -> None:
-        self._offer_terminal(self._founder.pid)
         self._process = self._stack.enter_context(
-            subprocess.Popen(program, env=environment, process_group=self._founder.pid)  # noqa: S603  # the user's own
+            subprocess.Popen(  # noqa: S603  # the user's own
+                program, stdin=subprocess.DEVNULL, close_fds=False, env=environment, process_group=self._founder.pid
+            )
         )
         self.groups.append(self._process.pid)  # some programs, such as timeout(1), start a group of their own
         self._stack.callback(self.send, signal.SIGKILL)
@@ -51,7 +53,7 @@ class Job:
 
     def forward(self, number: int) -> None:
         """Handle a signal that the command has received."""
-        self._was_interrupted |= number == signal.SIGINT
+        self._received.add(number)
         if number in NEEDS_TERMINAL and _move_terminal([*self.groups, os.getpgrp()], os.getpgrp()):
             os.killpg(os.getpgrp(), signal.SIGCONT)
         elif number in (signal.SIGTSTP, *NEEDS_TERMINAL):
@@ -59,6 +61,17 @@ class Job:
             self._suspend(os.getpid())
         else:
             self.send(number)
+            if number in _ENDING:
+                self.send(signal.SIGCONT)  # a suspended process cannot handle it
+
+    @property
+    def was_told_to_end(self) -> bool:
+        return not self._received.isdisjoint(_ENDING)
+
+    def disown(self) -> None:
+        """Leave its remaining processes running."""
+        self._take_terminal()
+        self.groups = []
 
     def poll(self) -> int | None:
         """As `Popen.poll`. What the terminal did to the program is passed on to the command's pipeline or script."""
@@ -68,7 +81,8 @@ class Job:
                 self._stopped(os.WSTOPSIG(status))
             elif pid:
                 self._process.returncode = os.waitstatus_to_exitcode(status)
-                if self._process.returncode == -signal.SIGINT and not self._was_interrupted and self._take_terminal():
+                is_ctrl_c = self._process.returncode == -signal.SIGINT and signal.SIGINT not in self._received
+                if is_ctrl_c and self._take_terminal():
                     os.killpg(os.getpgrp(), signal.SIGINT)
         return self._process.returncode
 
@@ -83,12 +97,7 @@ class Job:
         handler = signal.signal(signal.SIGTSTP, signal.SIG_DFL)
         os.kill(pid, signal.SIGTSTP)
         signal.signal(signal.SIGTSTP, handler)
-        self._offer_terminal(self.groups[0])
         self.send(signal.SIGCONT)
-
-    def _offer_terminal(self, group: int) -> None:
-        if os.isatty(0) and os.isatty(1):
-            _move_terminal([os.getpgrp()], group)
 
     def _take_terminal(self) -> bool:
         return _move_terminal(self.groups, os.getpgrp())

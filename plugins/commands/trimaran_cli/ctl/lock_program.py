@@ -1,6 +1,7 @@
 """Runs the program of `trimaran lock` for as long as the lock is held.
 
-Invariant: its process group is killed before the lease can expire, and before the lock is released.
+Invariant: its process group is killed before the lease can expire, and before the lock is released. Only a program that
+exits on its own may leave processes behind, as a script that starts a server does.
 """
 
 from __future__ import annotations
@@ -24,6 +25,8 @@ from trimaran_client.locks.mutex import Mutex
 #: How often the lock is checked, and how long before the lease's end the watchdog acts.
 _TICK_S = 0.1
 _GRACE_S_MAX = 5
+#: After a signal has ended the program, such as a shell: how long its children may take to clean up.
+_CHILDREN_S = 30
 
 
 def ending_signals() -> list[int]:
@@ -58,21 +61,27 @@ class _Supervisor:
 
     async def run(self, program: Sequence[str]) -> int:
         variables = {"ETCD_LOCK_KEY": os.fsdecode(self._mutex.key), "ETCD_LOCK_REV": str(self._mutex.fencing_token)}
-        self._mutex.check()
+        if self._is_lost():
+            raise Failed(f'lock lost before "{program[0]}" was started', EXIT_LOCK_LOST)
         self._feed_watchdog()
-        self._job.start(program, {**variables, **os.environ})
+        self._job.start(program, {**os.environ, **variables})
         while (code := self._job.poll()) is None and not self._is_lost():
             await self._tick()
-        is_lost = self._is_lost()
-        await self._terminate()
-        if code is None or is_lost:
-            text = f'lock lost: its key was deleted or its lease was not renewed, so "{program[0]}" was stopped'
+        if code is None or self._is_lost():
+            await self._terminate()
+            text = f'lock lost while "{program[0]}" was running: its key was deleted or its lease was not renewed'
             raise Failed(text, EXIT_LOCK_LOST)
+        if self._job.was_told_to_end or code < 0:
+            with trio.move_on_after(_CHILDREN_S):
+                while self._job.send(0) and not self._is_lost():
+                    await self._tick()
+            await self._terminate()
+        else:
+            self._job.disown()
         return code
 
     async def _terminate(self) -> None:
-        self._job.send(signal.SIGTERM)
-        self._job.send(signal.SIGCONT)  # a suspended process cannot handle SIGTERM
+        self._job.forward(signal.SIGTERM)
         with trio.move_on_after(min(self._grace_s, max(0, self._left_s()))):
             while self._job.poll() is None or self._job.send(0):
                 await self._tick()
@@ -93,5 +102,7 @@ class _Supervisor:
     def _feed_watchdog(self) -> None:
         assert self._watchdog.stdin is not None
         line = " ".join(map(str, [time.monotonic() + self._left_s(), *self._job.groups]))
-        with suppress(BrokenPipeError):
+        if self._watchdog.poll():
+            raise Failed("the watchdog process has died, so the program was killed")
+        with suppress(BrokenPipeError):  # it has just acted
             self._watchdog.stdin.write(f"{line}\n".encode())
