@@ -10,7 +10,7 @@ values_cluster.py      members
 values_maintenance.py  alarms, statuses and hashes
 wire.py                between those and the API's messages
 errors.py              all errors, by their public names
-kinds.py               rejects a blocking client in an async recipe
+kinds.py               detects the wrong kind of client or function
 durations.py           seconds or a timedelta
 batching.py            divides operations into transactions
 aliases.py             lets a pydantic model read what it writes

@@ -105,7 +105,7 @@ class Client(SessionClient):
             name: identifies the job across processes and deployments.
             every: an interval, or a function that takes a time in UTC and returns the next scheduled time after it.
             function: ordinary or async. It takes no argument, or its `Run`.
-            ttl_s: that of the lock that each run holds.
+            ttl_s: the TTL of each run's lock.
             label: as for a lock.
         """
         job = PeriodicJob(self, name, every, ttl_s=ttl_s, label=label)

@@ -1,4 +1,4 @@
-"""Rejects a blocking client in an async recipe, whose calls would silently return coroutines, and the reverse."""
+"""Detects the wrong kind of client or function, with which a call would silently return a coroutine or a generator."""
 
 from __future__ import annotations
 
@@ -28,6 +28,12 @@ def check_blocking(*given: object) -> None:
             "a blocking recipe needs a blocking client or session: with an async one, use the recipe's async form, such as "
             "recipes.Queue or recipes.stm"
         )
+
+
+def is_generator_function(function: Callable[..., object]) -> bool:
+    """Also an async one, and one under other decorators. Calling it does not run its body."""
+    layers = function, inspect.unwrap(function)
+    return any(inspect.isgeneratorfunction(each) or inspect.isasyncgenfunction(each) for each in layers)
 
 
 def async_only(function: F) -> F:

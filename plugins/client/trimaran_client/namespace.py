@@ -145,3 +145,11 @@ class NamespaceBackend(View):
 
     async def lease_time_to_live(self, lease_id: int, *, keys: bool) -> LeaseInfo:
         return self._prefix.lease(await self.inner.lease_time_to_live(lease_id, keys=keys))
+
+
+def unwrapped(backend: Backend, key: bytes) -> tuple[object, bytes]:
+    """Identifies a key across all views of one client: an object that they share, and the key with its prefixes."""
+    while isinstance(backend, View):
+        key = backend.prefix + key if isinstance(backend, NamespaceBackend) else key
+        backend = backend.inner
+    return backend.detached_calls or backend, key

@@ -37,7 +37,8 @@ class Workers:
         self._places[worker] = Process.current, running_loop()
 
     def check_not_inside(self) -> None:
-        if (worker := CURRENT_WORKER.get()) and worker in self._places and not worker.ended.is_set():
+        worker = CURRENT_WORKER.get()
+        if worker and not worker.ended.is_set() and Process.current in self._places.get(worker, ()):
             raise RuntimeError("a periodic job cannot close its own client, which waits for it: call the job's stop()")
 
     async def drain(self) -> None:

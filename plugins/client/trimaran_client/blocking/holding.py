@@ -186,11 +186,12 @@ class BlockManager(Generic[B]):
 class GivingManager(BlockManager[B]):
     """Its block gives another object, for which programs tend to mistake it."""
 
+    _hint = "use `with ... as value:` and access it on `value`"
+
     if not TYPE_CHECKING:  # a type checker would accept any name
 
         def __getattr__(self, name: str) -> object:
-            hint = "use `with ... as value:` and access it on `value`"
-            raise AttributeError(f"this context manager has no attribute {name!r}: {hint}", name=name, obj=self)
+            raise AttributeError(f"this context manager has no attribute {name!r}: {self._hint}", name=name, obj=self)
 
 
 class Entering(GivingManager[B]):

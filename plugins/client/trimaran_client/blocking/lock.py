@@ -9,11 +9,15 @@ from collections.abc import Callable
 from functools import wraps
 from typing import Any, ParamSpec, TypeVar
 
+import trio
+
 from trimaran_client.blocking.adapters import Adapter, blocking
 from trimaran_client.blocking.holding import EnteredBlock, GivingManager
 from trimaran_client.blocking.sessions import BlockingMutex
+from trimaran_client.kinds import is_generator_function
 from trimaran_client.locks.lock import Lock
 from trimaran_client.locks.uses import Use
+from trimaran_client.tasks import in_asyncio_task
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -25,19 +29,25 @@ class BlockingLock(GivingManager[BlockingMutex], Adapter[Lock]):
     Entering raises the errors of `Mutex.acquire`, or RuntimeError if this thread already holds the lock.
     """
 
+    _hint = "use `with ... as value:` and access it on `value`; `session.lock(...)` has acquire and release"
+
     holder = blocking(Lock.holder)
     waiters = blocking(Lock.waiters)
 
     def __call__(self, function: Callable[P, T]) -> Callable[P, T]:
         """Hold the lock during each call of `function`."""
-        returns_early = inspect.iscoroutinefunction, inspect.isgeneratorfunction, inspect.isasyncgenfunction
-        if any(test(function) for test in returns_early):
-            raise TypeError(f"the lock of a blocking client can decorate only an ordinary function, got {function!r}")
+        refusal = f"the lock of a blocking client can decorate only an ordinary function, got {function!r}"
+        if inspect.iscoroutinefunction(function) or is_generator_function(function):
+            raise TypeError(refusal)
 
         @wraps(function)
         def call(*args: P.args, **kwargs: P.kwargs) -> Any:
             with self:
-                return function(*args, **kwargs)
+                result = function(*args, **kwargs)
+            if inspect.iscoroutine(result):  # another decorator has hidden an async function
+                result.close()
+                raise TypeError(refusal)
+            return result
 
         return call
 
@@ -45,7 +55,9 @@ class BlockingLock(GivingManager[BlockingMutex], Adapter[Lock]):
 
     def _new_block(self) -> EnteredBlock[Any]:
         block = EnteredBlock(self.portal, self.inner._once)
-        self.binding.inner._uses.check_not_nested(self._use(block))
+        self.binding.inner._uses.check_not_nested(
+            self._use(block), blocks_loop=in_asyncio_task() or trio.lowlevel.in_trio_task()
+        )
         return block
 
     def _keep(self, block: EnteredBlock[Any]) -> None:

@@ -18,6 +18,7 @@ from trimaran_client.kinds import check_async
 from trimaran_client.locks.mutex import Mutex, OwnSessionMutex, encode_label
 from trimaran_client.locks.session import TTL_S, SessionClient
 from trimaran_client.locks.uses import Use, Uses
+from trimaran_client.namespace import unwrapped
 from trimaran_client.requests import KeyLike, encode_key
 
 P = ParamSpec("P")
@@ -52,7 +53,7 @@ class Lock:
         encode_label(label)
         self._client = client
         self._name = encode_key(name)
-        self._target = client.backend, self._name
+        self._target = unwrapped(client.backend, self._name)
         self._once = partial(
             OwnSessionMutex, client, name, ttl_s=whole_seconds(ttl_s), timeout_s=timeout_s, label=label
         )
@@ -73,7 +74,7 @@ class Lock:
 
     def __call__(self, function: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, Coroutine[Any, Any, T]]:
         """Hold the lock during each call of `function`."""
-        if not inspect.iscoroutinefunction(function):
+        if not any(map(inspect.iscoroutinefunction, (function, inspect.unwrap(function)))):
             raise TypeError(f"the lock of an async client can decorate only an async function, got {function!r}")
 
         @wraps(function)

@@ -46,8 +46,10 @@ class Uses(Generic[B]):
         self._has_timeout = has_timeout
         self._open: dict[object, Use[B]] = {}
 
-    def check_not_nested(self, new: Use[B]) -> None:
-        for uses, key in _ENTERED.get():
+    def check_not_nested(self, new: Use[B], *, blocks_loop: bool = False) -> None:
+        """A wait that `blocks_loop` would also keep the thread's other tasks from releasing the lock."""
+        in_any_context = [(self, key) for key in list(self._open)] if blocks_loop else []
+        for uses, key in (*_ENTERED.get(), *in_any_context):
             outer = uses._get(key)
             if outer is None or outer.holder is not new.holder or outer.process is not new.process:
                 continue

@@ -4,13 +4,18 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
 from datetime import datetime
+from itertools import pairwise
+from traceback import walk_tb
 
 import anyio
 import anyio.to_thread
 
+from trimaran_client.kinds import is_generator_function
 from trimaran_client.locks.claim import Claim
+from trimaran_client.periodic.exiting import delaying_exit, prepare_for_exit
 from trimaran_client.requests import Compare
 
 
@@ -18,7 +23,7 @@ class Run:
     """The argument of a periodic job's function, if that takes one. Any thread can use it.
 
     Attributes:
-        due_at: the scheduled time, in UTC.
+        due_at: the scheduled time, in UTC. Of several missed times, the last for an interval, and otherwise the first.
         held, fencing_token: those of the run's lock.
     """
 
@@ -45,8 +50,10 @@ class JobFunction:
     """With `has_own_loop`, an async function runs under asyncio in the worker thread. Raises TypeError."""
 
     def __init__(self, function: Callable[..., object], *, has_own_loop: bool) -> None:
-        if not callable(function) or inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
+        if not callable(function) or is_generator_function(function):
             raise TypeError(f"a periodic job needs an ordinary or async function, got {function!r}")
+        if has_own_loop:
+            prepare_for_exit()
         self._function = function
         self._has_own_loop = has_own_loop
         self._takes_run = not _accepts(function)
@@ -64,23 +71,46 @@ class JobFunction:
                 self._in_thread, claim, arguments, limiter=anyio.CapacityLimiter(1)
             )
         if inspect.isawaitable(result):
-            with claim.cancel_on_loss():
+            with claim.cancel_on_loss(), _ending_only_the_run(SystemExit):
                 await result
 
     def _in_thread(self, claim: Claim, arguments: list[Run]) -> list[object]:
         """The result is in a list, because trio rejects a coroutine from a thread."""
         claim.check()
-        try:
+        with delaying_exit(), _ending_only_the_run(BaseException):
             result = self._function(*arguments)
             if self._has_own_loop and inspect.isawaitable(result):
                 result = asyncio.run(_until_lost(claim, result))
-        except Exception:
+            return [result]
+        return [None]
+
+
+@contextmanager
+def _ending_only_the_run(kind: type[BaseException]) -> Iterator[None]:
+    """Such an exception would otherwise end the client's event loop."""
+    try:
+        yield
+    except Exception:
+        raise
+    except kind as error:
+        if _is_from_signal_handler(error):
             raise
-        except BaseException as error:  # such as SystemExit, which would end the client's event loop
-            if isinstance(error, SystemExit) and not error.code:
-                return [None]
-            raise RuntimeError(f"the function has raised {error!r}") from error
-        return [result]
+        if not isinstance(error, SystemExit) or error.code:
+            raise RuntimeError(f"the function raised {error!r}") from error
+
+
+def _is_from_signal_handler(error: BaseException) -> bool:
+    """A handler runs inside whatever the main thread is doing, and its `sys.exit` is meant for the program."""
+    frames = [frame for frame, _ in walk_tb(error.__traceback__)]
+    # Its last argument is the frame that it has interrupted.
+    return any(
+        any(
+            each is interrupted
+            for value in frame.f_locals.values()
+            for each in (value if type(value) is tuple else [value])
+        )
+        for interrupted, frame in pairwise(frames)
+    )
 
 
 async def _until_lost(claim: Claim, call: Awaitable[object]) -> None:

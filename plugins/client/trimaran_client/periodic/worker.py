@@ -20,7 +20,7 @@ from typing import Final, NamedTuple, TypeVar, cast
 import anyio
 import anyio.lowlevel
 
-from trimaran.api.errors import ApiError
+from trimaran.api.errors import ApiError, PermissionDenied
 from trimaran_client.closed import ClientClosed
 from trimaran_client.leasing import LeaseLost
 from trimaran_client.locks.claim import Claim, enter
@@ -87,7 +87,7 @@ class Worker:
         if self._running is None:
             self._whole.cancel()
         elif not self._running.lost:
-            LOG.warning("the client is closing, and waits for %s to end", self._what)
+            LOG.warning("the client is closing; waiting for %s to end", self._what)
             self._running.lose("the client is closing")
 
     async def _work(self) -> None:
@@ -112,6 +112,8 @@ class Worker:
     def _pause_after_s(self, error: Exception) -> float:
         """Logs each new error once."""
         backend, text = self._client.backend, _described(error)
+        if isinstance(error, PermissionDenied):
+            text += f"; it needs to read and write the prefix {self._job.key!r}"
         if text != self._logged:
             LOG.warning("%s cannot run: %s", self._what, text)
         self._logged = text
@@ -166,8 +168,10 @@ class Worker:
             if claim.lost and isinstance(error, LockLost | ClientClosed):
                 LOG.warning("a run was interrupted: %s", error)
                 return
-            LOG.exception("%s has failed", self._what)
+            LOG.exception("%s failed", self._what)
             failure = _described(error)
+        if claim.session.lost:
+            LOG.warning("%s has outlasted its lock, so another run may have overlapped it", self._what)
         ended = started.last._replace(ended_at=SYSTEM.unix_time(), error=failure)
         await self._replace(claim, started.encode(), started._replace(last=ended))
 

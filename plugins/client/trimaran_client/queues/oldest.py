@@ -13,6 +13,7 @@ from typing import Final
 from weakref import WeakKeyDictionary
 
 from trimaran_client.base_client import BaseClient
+from trimaran_client.namespace import unwrapped
 from trimaran_client.requests import Get, prefix_bounds
 from trimaran_client.values import RangePage
 
@@ -54,22 +55,23 @@ class _Listing:
         return None
 
 
-#: By client, so that a program need not keep its Queue object.
-_LISTINGS: Final[WeakKeyDictionary[BaseClient, dict[bytes, _Listing]]] = WeakKeyDictionary()
+#: By client, so that a program need not keep its Queue object or its namespace.
+_LISTINGS: Final[WeakKeyDictionary[object, dict[bytes, _Listing]]] = WeakKeyDictionary()
 
 
 async def read_oldest(client: BaseClient, prefix: bytes, read: Read) -> RangePage:
     """A page with that value. If it is empty, the queue was empty at its revision."""
-    listings, generation = _LISTINGS.setdefault(client, {}), client.backend.generation
-    listing, head = listings.get(prefix), Get(*prefix_bounds(prefix), limit=1)
+    owner, name = unwrapped(client.backend, prefix)
+    listings, generation = _LISTINGS.setdefault(owner, {}), client.backend.generation
+    listing, head = listings.get(name), Get(*prefix_bounds(prefix), limit=1)
     if listing and (page := await listing.first(read)) and listing.generation == client.backend.generation:
         return page
-    listings.pop(prefix, None)
+    listings.pop(name, None)
     if (page := await read(head)).count <= 1:
         return page
     limit = min(max(page.count // _SHARE, _LISTED_MIN), _LISTED_MAX)
     oldest = await read(replace(head, limit=limit, sort_by="mod_revision", keys_only=True))
     for other in list(listings)[: 1 - _QUEUES_MAX]:
         listings.pop(other, None)
-    listing = listings[prefix] = _Listing(generation, [(kv.key, kv.mod_revision) for kv in oldest])
+    listing = listings[name] = _Listing(generation, [(kv.key, kv.mod_revision) for kv in oldest])
     return await listing.first(read) or await read(replace(head, sort_by="mod_revision"))

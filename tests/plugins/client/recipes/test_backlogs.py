@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 
-from tests.plugins.client.recipes.several import client_of, completed_reads
+from tests.plugins.client.recipes.several import clients, completed_reads
 from trimaran import Put
 from trimaran_client.queues import oldest
 
@@ -13,13 +13,13 @@ pytestmark = pytest.mark.anyio
 
 async def test_draining_a_backlog_sorts_it_only_a_few_times(end, monkeypatch):
     monkeypatch.setattr(oldest, "_LISTED_MIN", 16)
-    async with client_of(end) as client:
-        await client.txn(success=[Put(f"q/{number}", b"%d" % number) for number in range(100, 220)])
-        reads, consumers = completed_reads(client, monkeypatch), [client, client.using(), client.using()]
-        taken = [int(await each.queue("q").dequeue()) for each in consumers * 40]
-    assert sorted(taken) == list(range(100, 220))
-    assert sum(read.sort_by == "mod_revision" for read in reads) <= 8
-    assert len(reads) <= 60
+    async with clients(end, 3) as consumers:
+        await consumers[0].txn(success=[Put(end.key(f"q/{number}"), b"%d" % number) for number in range(100, 220)])
+        views = [each.namespace(end.key()) for each in consumers * 40]
+        reads = [completed_reads(view, monkeypatch) for view in views]
+        assert sorted([int(await view.queue("q").dequeue()) for view in views]) == list(range(100, 220))
+    assert sum(read.sort_by == "mod_revision" for each in reads for read in each) <= 3 * 8
+    assert sum(map(len, reads)) <= 180
 
 
 @pytest.mark.parametrize("reads_max", [1, 16])
@@ -27,8 +27,8 @@ async def test_values_leave_in_the_order_of_their_revisions_whatever_their_keys(
     for name, value in {"_LISTED_MIN": 8, "_WINDOW": 2, "_READS_MAX": reads_max}.items():
         monkeypatch.setattr(oldest, name, value)
     random, expected = Random(reads_max), {}
-    async with client_of(end) as client:
-        queues = [client.using().queue("q") for _ in range(3)]
+    async with clients(end, 3) as consumers:
+        client, queues = consumers[0].namespace(end.key()), [each.queue(end.key("q")) for each in consumers]
         for step in range(200):
             if expected and random.random() < step / 200:
                 assert await random.choice(queues).dequeue(timeout_s=0) == expected.pop(next(iter(expected)))

@@ -5,6 +5,7 @@ import os
 import socket
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack, ExitStack
+from functools import wraps
 
 import anyio
 import pytest
@@ -133,6 +134,24 @@ def test_function_that_would_run_without_the_lock_is_refused(node):
     ]:
         with pytest.raises(TypeError, match="can decorate only"):
             lock(function)
+
+
+async def test_other_decorators_do_not_hide_an_async_function_or_a_generator(node, end):
+    def traced(function):
+        return wraps(function)(lambda: function())
+
+    async with client_of(end) as client:
+        lock = client.lock("lock", label="held")
+        assert (await lock(traced(lock.holder))()).label == "held"
+        for function in (lock.holder, lambda: (yield)):
+            with pytest.raises(TypeError, match="can decorate only"):
+                node.lock("lock")(traced(function))()
+
+
+async def test_blocking_lock_in_two_tasks_of_one_loop_raises(node):
+    lock = node.lock("lock")
+    with lock, pytest.raises(RuntimeError, match="not reentrant"):
+        contextvars.Context().run(lock.__enter__)
 
 
 @pytest.mark.long

@@ -3,10 +3,12 @@
 import asyncio
 import gc
 import queue
+import subprocess
 import sys
 import threading
 from datetime import UTC, datetime, timedelta
 from functools import partial
+from textwrap import dedent
 
 import anyio
 import pytest
@@ -69,9 +71,9 @@ async def test_deployments_neither_repeat_nor_skip_a_period_and_missed_ones_give
     async with client_of(end) as client:
         for hours in (0, 0.5, 1.1, 1.2, 5.5, 5.6, 6):
             jobs = [client.periodic("job", every, runs.append) for _ in range(3)]
-            await clock.set(hours)
-            for job in jobs:
-                await job.stop()
+            while jobs:  # the readings of the last worker show that none is starting a run
+                await clock.set(hours)
+                await jobs.pop().stop()
         assert minutes(runs) == expected
         assert [kv.key for kv in await client.get_prefix("")] == [b"job.periodic"]
 
@@ -102,7 +104,13 @@ async def raise_cancellation():
     raise asyncio.CancelledError
 
 
-@pytest.mark.parametrize("function", [lambda: 1 / 0, partial(sys.exit, 3), raise_cancellation, iter(()).__next__])
+async def leave():
+    sys.exit(3)
+
+
+@pytest.mark.parametrize(
+    "function", [leave, lambda: 1 / 0, partial(sys.exit, 3), raise_cancellation, iter(()).__next__]
+)
 async def test_failed_run_is_recorded_and_the_next_period_runs(end, clock, function, caplog):
     async with client_of(end) as client:
         job = client.periodic("job", HOUR, function)
@@ -110,7 +118,54 @@ async def test_failed_run_is_recorded_and_the_next_period_runs(end, clock, funct
             await clock.set(hours)
             last = await job.last_run()
             assert (last.state, "Error" in last.error, minutes([last])) == ("failed", True, [60 * hours])
-    assert caplog.text.count("'job' has failed") == 2
+    assert caplog.text.count("'job' failed") == 2
+
+
+async def test_schedule_may_end(end, clock):
+    runs = []
+    async with client_of(end) as client:
+        client.periodic("job", lambda after: hourly(after) if after.hour < 2 else None, runs.append)
+        for hours in range(4):
+            await clock.set(hours)
+    assert minutes(runs) == [50, 110]
+
+
+@pytest.mark.long
+def test_signal_handler_can_end_the_program_during_an_async_run(tmp_path, trimaran_url):
+    program = f"""
+        import asyncio, signal, sys, trimaran
+        signal.signal(signal.SIGTERM, lambda *_: sys.exit())
+
+        async def work():
+            signal.raise_signal(signal.SIGTERM)
+
+        async def main():
+            async with trimaran.connect("{trimaran_url}") as client:
+                client.periodic("{tmp_path}", 60, work)
+                await asyncio.Future()
+
+        asyncio.run(main())
+    """
+    assert subprocess.call([sys.executable, "-c", dedent(program)], timeout=3 * SOON_S) == 0
+
+
+@pytest.mark.long
+def test_run_can_use_thread_pools_while_the_program_exits(tmp_path):
+    program = """
+        import asyncio, threading, trimaran, trimaran_client.workers
+        trimaran_client.workers.DRAIN_S = 120
+        started = threading.Event()
+
+        @trimaran.open_node_blocking(storage="memory").periodic("job", 60)
+        async def work():
+            started.set()
+            while not threading._SHUTTING_DOWN:
+                await asyncio.sleep(0.01)
+            await asyncio.to_thread(print, "finished")
+
+        started.wait()
+    """
+    assert subprocess.check_output([sys.executable, "-c", dedent(program)], cwd=tmp_path) == b"finished\n"
 
 
 async def test_run_that_loses_its_lock_is_cancelled_and_not_repeated(end, clock):
