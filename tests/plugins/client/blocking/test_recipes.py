@@ -320,10 +320,9 @@ def test_cancel_on_loss_does_not_interrupt_a_block_without_calls(threads_end: Bl
 def test_block_that_fails_to_enter_leaves_no_key(end: End, tmp_path: Path) -> None:
     with BlockingEnd.open(end) as opened, opened.client.lock(opened.key("lock")):
         waiting = opened.client.lock(opened.key("lock"), timeout_s=0.05)
-        with pytest.raises(TimeoutError), waiting:
-            raise AssertionError("two holders")
-        with pytest.raises(RuntimeError, match="already entered"), waiting:
-            raise AssertionError("entered twice")
+        for _ in range(2):
+            with pytest.raises(TimeoutError), waiting:
+                raise AssertionError("two holders")
         until(lambda: opened.client.get_prefix(opened.key("lock")).count == 1)
 
 

@@ -67,7 +67,7 @@ def test_interrupt_cancels_the_call(node: BlockingEnd) -> None:
 
 def test_interrupted_wait_for_a_lock_leaves_no_key(threads_end: BlockingEnd) -> None:
     client, name = threads_end.client, threads_end.key("lock")
-    with client.lock(name):
+    with client.session() as holder, holder.lock(name):
         with interrupted_once(lambda: client_sees(client, name, 2)), client.lock(name):
             raise AssertionError("two holders")
         until(lambda: client_sees(client, name, 1))

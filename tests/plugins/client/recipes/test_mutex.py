@@ -22,7 +22,7 @@ pytestmark = pytest.mark.anyio
 async def test_lock_key_matches_the_go_client(end: End) -> None:
     """concurrency/mutex.go: the key is the prefix, a slash and the lease in hex; it is empty and on the lease."""
     async with clients(end, 1) as [client], client.session() as session:
-        async with session.lock(end.key("lock")) as lock:
+        async with session.lock(end.key("lock"), label="") as lock:
             kv = await client.get(lock.key)
             assert kv is not None
             assert lock.key == f"{end.key('lock')}/{session.lease_id:x}".encode()
@@ -109,7 +109,7 @@ async def test_lock_is_not_reentrant(end: End) -> None:
 async def test_timeout_leaves_no_key(end: End) -> None:
     async with clients(end) as [client, other], client.session() as session, other.session() as second:
         async with session.lock(end.key("lock")) as lock:
-            holder = rf"lock .*lock was not acquired within 0\.05 s: lease {session.lease_id:x} has held it since revision \d+"
+            holder = rf"lock .*lock was not acquired within 0\.05 s: lease {session.lease_id:x} \(.+:\d+\) has held it since"
             with pytest.raises(TimeoutError, match=holder):
                 await second.lock(end.key("lock")).acquire(timeout_s=0.05)
             with pytest.raises(TimeoutError):
