@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import signal
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from datetime import datetime
@@ -72,7 +73,15 @@ class JobFunction:
             )
         if inspect.isawaitable(result):
             with claim.cancel_on_loss(), _ending_only_the_run(SystemExit):
-                await result
+                try:
+                    await result
+                except BaseExceptionGroup as group:  # a task group wraps an exit
+                    found: BaseException | None = group.subgroup(SystemExit)
+                    while isinstance(found, BaseExceptionGroup):
+                        found = found.exceptions[0]
+                    if found is None:
+                        raise
+                    raise found from group
 
     def _in_thread(self, claim: Claim, arguments: list[Run]) -> list[object]:
         """The result is in a list, because trio rejects a coroutine from a thread."""
@@ -93,7 +102,7 @@ def _ending_only_the_run(kind: type[BaseException]) -> Iterator[None]:
     except Exception:
         raise
     except kind as error:
-        if _is_from_signal_handler(error):
+        if kind is SystemExit and _is_from_signal_handler(error):
             raise
         if not isinstance(error, SystemExit) or error.code:
             raise RuntimeError(f"the function raised {error!r}") from error
@@ -102,7 +111,10 @@ def _ending_only_the_run(kind: type[BaseException]) -> Iterator[None]:
 def _is_from_signal_handler(error: BaseException) -> bool:
     """A handler runs inside whatever the main thread is doing, and its `sys.exit` is meant for the program."""
     frames = [frame for frame, _ in walk_tb(error.__traceback__)]
-    # Its last argument is the frame that it has interrupted.
+    handlers = {getattr(signal.getsignal(each), "__code__", None) for each in signal.valid_signals()}
+    if any(frame.f_code in handlers for frame in frames[1:]):
+        return True
+    # It may be wrapped, or no longer installed. But its last argument is the frame that it has interrupted.
     return any(
         any(
             each is interrupted

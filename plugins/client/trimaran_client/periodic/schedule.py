@@ -8,19 +8,17 @@ record, and runs only if no other worker has done so for a whole period.
 from __future__ import annotations
 
 from collections.abc import Callable
-from datetime import UTC, datetime, timedelta
+from datetime import datetime, timedelta
 from functools import lru_cache
 from typing import Final
 
 from trimaran_client.durations import seconds
-from trimaran_client.periodic.record import Record, StoredRun, utc
+from trimaran_client.periodic.record import NEVER, Record, StoredRun, utc
 from trimaran_client.queues.job_keys import CLOCK_SKEW_S, DELAY_S_MAX
 
 #: Takes a time in UTC, and returns the first scheduled time after it, with a time zone or as a Unix time; or None.
 NextTime = Callable[[datetime], datetime | float | None]
 RESOLUTION_S: Final = 0.001
-#: The next time of a schedule that has ended.
-_NEVER: Final = datetime(9999, 1, 1, tzinfo=UTC).timestamp()
 
 
 class Schedule:
@@ -38,8 +36,8 @@ class Schedule:
     def _next_time(self, since: float) -> float:
         if not callable(self._every):
             return since + self._every
-        if since >= _NEVER or (given := self._every(utc(since))) is None:
-            return _NEVER
+        if since >= NEVER or (given := self._every(utc(since))) is None:
+            return NEVER
         found = given.timestamp() if isinstance(given, datetime) and given.tzinfo else given
         if not (isinstance(found, int | float) and found > since):
             raise ValueError(f"the schedule must return a time after {utc(since)} with a time zone, got {given!r}")

@@ -109,7 +109,9 @@ async def test_lock_is_not_reentrant(end: End) -> None:
 async def test_timeout_leaves_no_key(end: End) -> None:
     async with clients(end) as [client, other], client.session() as session, other.session() as second:
         async with session.lock(end.key("lock")) as lock:
-            holder = rf"lock .*lock was not acquired within 0\.05 s: lease {session.lease_id:x} \(.+:\d+\) has held it since"
+            holder = (
+                rf"lock .*lock was not acquired within 0\.05 s: lease {session.lease_id:x} \(.+:\d+\) has held it since"
+            )
             with pytest.raises(TimeoutError, match=holder):
                 await second.lock(end.key("lock")).acquire(timeout_s=0.05)
             with pytest.raises(TimeoutError):
