@@ -14,6 +14,8 @@ from datetime import UTC, datetime
 from typing import Any, Final, Literal, NamedTuple
 
 SUFFIX: Final = b".periodic"
+#: The next time of a schedule that has ended.
+NEVER: Final = datetime(9999, 1, 1, tzinfo=UTC).timestamp()
 RunState = Literal["running", "succeeded", "failed", "interrupted"]
 
 

@@ -31,7 +31,7 @@ class Schedule:
                 raise TypeError(f"every must be seconds, a timedelta or a function for the next time, got {every!r}")
             if not RESOLUTION_S <= self._every <= DELAY_S_MAX:
                 raise ValueError(f"every must be between {RESOLUTION_S} and {DELAY_S_MAX} s, got {every}")
-        self._after = lru_cache(4)(self._next_time)  # a function with jitter must not get a new draw at each check
+        self._after = lru_cache(8)(self._next_time)  # a function with jitter must not get a new draw at each check
 
     def _next_time(self, since: float) -> float:
         if not callable(self._every):
@@ -55,7 +55,7 @@ class Schedule:
 
     def due_at(self, record: Record, now: float) -> float:
         if record.noticed_at is not None and self._is_far_ahead(record, now):
-            return record.noticed_at + self._patience_s(record)
+            return record.noticed_at + self._patience_s(record, now)
         return self._after(record.since)
 
     def started(self, record: Record, now: float, label: str, token: int) -> Record:
@@ -70,9 +70,12 @@ class Schedule:
         return Record(since, self._after(since), StoredRun(label, token, due_at, now))
 
     def _is_far_ahead(self, record: Record, now: float) -> bool:
-        return record.since > now + CLOCK_SKEW_S and record.since > now + self._patience_s(record)
+        return record.since > now + CLOCK_SKEW_S and record.since > now + self._patience_s(record, now)
 
-    def _patience_s(self, record: Record) -> float:
-        """A whole period, even if the last run was late."""
-        following = self._after(record.since)
-        return max(following - record.since, self._after(following + RESOLUTION_S) - following) + CLOCK_SKEW_S
+    def _patience_s(self, record: Record, now: float) -> float:
+        """A whole period, even if the last run was late. If the schedule ends there, one of this worker's own time."""
+        for since in (record.since, record.noticed_at or now):
+            following = self._after(since)
+            if (second := self._after(following + RESOLUTION_S)) < NEVER:
+                break
+        return max(following - since, second - following) + CLOCK_SKEW_S

@@ -14,7 +14,7 @@ from typing import Final
 from trimaran_cli.ctl.rows import Row
 from trimaran_client.client import Client
 from trimaran_client.locks.deadline import first_of
-from trimaran_client.periodic.record import SUFFIX, Record
+from trimaran_client.periodic.record import NEVER, SUFFIX, Record
 from trimaran_client.queues.job_keys import QueueKeys
 from trimaran_client.requests import Get, prefix_bounds
 from trimaran_client.scanning import Pages
@@ -113,12 +113,12 @@ def _lock_name(kv: KeyValue) -> bytes | None:
 def _run_fields(record: Record, holder_token: int | None) -> Row:
     run = record.last_run(holder_token)
     if run is None:
-        return {"state": "new", "next": format_time(record.next_at)}
+        return {"state": "new", "next": None if record.next_at >= NEVER else format_time(record.next_at)}
     return {
         "state": run.state,
         "started": format_time(run.started_at.timestamp()),
         "ended": None if run.ended_at is None else format_time(run.ended_at.timestamp()),
-        "next": format_time(record.next_at),
+        "next": None if record.next_at >= NEVER else format_time(record.next_at),
         "label": run.label.encode(errors="backslashreplace"),
         "error": run.error.encode(errors="backslashreplace") if run.error else None,
     }

@@ -51,7 +51,7 @@ def list_rows(
     else:
         emit([f"No {noun} found."])
     if more:
-        click.echo(f"There are more rows than {limit:,}: raise --limit.", err=True)
+        click.echo(f"There are more than {limit:,} rows: raise --limit.", err=True)
 
 
 def _cell(settings: Settings, field: str, row: Row) -> str:

@@ -6,6 +6,8 @@ import { guarded } from "./problem.js";
 import { RecipeScan } from "./recipe-scan.js";
 import { formatTime } from "./times.js";
 
+/** The next time of a schedule that has ended. */
+const NEVER_S = Date.UTC(9999, 0) / 1000;
 /** A row costs up to two calls. */
 const ROWS_MAX = 100;
 const YEAR_10000_S = 253_402_300_800;
@@ -14,7 +16,7 @@ const COLOURS = { holder: "good", succeeded: "good", interrupted: "warn", failed
 const line = (bytes) => shown(bytes, { line: true, bytes_max: 120 });
 const named = (name) => line(Uint8Array.from(name, (char) => char.charCodeAt(0)));
 const text = (string) => (string ? line(new TextEncoder().encode(string)) : "");
-const time = (second) => (second === null ? "" : h("time", {}, formatTime(Math.floor(second))));
+const time = (second) => (second === null || second >= NEVER_S ? "" : h("time", {}, formatTime(Math.floor(second))));
 const status = (word) => h("span", { class: COLOURS[word] }, word);
 const numbers = (...names) => names.map((name) => ({ name, number: true }));
 

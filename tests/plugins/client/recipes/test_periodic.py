@@ -108,8 +108,13 @@ async def leave():
     sys.exit(3)
 
 
+async def leave_a_group():
+    async with anyio.create_task_group():
+        sys.exit(3)
+
+
 @pytest.mark.parametrize(
-    "function", [leave, lambda: 1 / 0, partial(sys.exit, 3), raise_cancellation, iter(()).__next__]
+    "function", [leave, leave_a_group, lambda: 1 / 0, partial(sys.exit, 3), raise_cancellation, iter(()).__next__]
 )
 async def test_failed_run_is_recorded_and_the_next_period_runs(end, clock, function, caplog):
     async with client_of(end) as client:
@@ -224,6 +229,12 @@ def test_workers_with_different_clocks_do_not_trigger_each_other(every, offset):
     gaps = [later - earlier for earlier, later in zip(starts, [*starts[1:], 30 * HOUR], strict=True)]
     assert sum(gap < HOUR - 20 for gap in gaps[:-1]) <= 2
     assert max(gaps) <= 3 * HOUR
+
+
+def test_clock_beyond_the_end_of_a_schedule_does_not_end_the_job():
+    schedule = Schedule(lambda after: hourly(after) if after.year == 2030 else None)
+    record = schedule.noted(schedule.started(schedule.first(START), START + 2 * YEAR, "", 1), START)
+    assert schedule.due_at(record, START) == START + HOUR + 5
 
 
 @pytest.mark.parametrize("value", [b"", b"[]", b'{"since": 1e99, "next_at": 0, "last": null, "noticed_at": null}'])
