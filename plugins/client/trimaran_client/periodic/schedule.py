@@ -74,8 +74,10 @@ class Schedule:
 
     def _patience_s(self, record: Record, now: float) -> float:
         """A whole period, even if the last run was late. If the schedule ends there, one of this worker's own time."""
-        for since in (record.since, record.noticed_at or now):
+        noticed = record.noticed_at
+        own = noticed if noticed is not None and noticed <= now + CLOCK_SKEW_S else now
+        for since in (record.since, own):
             following = self._after(since)
             if (second := self._after(following + RESOLUTION_S)) < NEVER:
-                break
-        return max(following - since, second - following) + CLOCK_SKEW_S
+                return max(following - since, second - following) + CLOCK_SKEW_S
+        return following - since + CLOCK_SKEW_S

@@ -235,6 +235,7 @@ def test_clock_beyond_the_end_of_a_schedule_does_not_end_the_job():
     schedule = Schedule(lambda after: hourly(after) if after.year == 2030 else None)
     record = schedule.noted(schedule.started(schedule.first(START), START + 2 * YEAR, "", 1), START)
     assert schedule.due_at(record, START) == START + HOUR + 5
+    assert schedule.noted(record._replace(noticed_at=START + YEAR), START) == record
 
 
 @pytest.mark.parametrize("value", [b"", b"[]", b'{"since": 1e99, "next_at": 0, "last": null, "noticed_at": null}'])

@@ -288,7 +288,7 @@ BUGS = [
         "lock object",
     ),
     (
-        Mutation("a barrier does not block", RECIPES + "barrier:Barrier.wait", "if page.kvs:", "if False:"),
+        Mutation("a barrier does not block", RECIPES + "barrier:Barrier.wait", "while page.kvs", "while False"),
         lambda plan: has(plan, "barrier"),
         "barrier blocks",
     ),
@@ -370,7 +370,7 @@ ASYNCIO_BUGS = [
                 "asyncio._unregister_task(task); stops_last or loop.call_soon(asyncio._register_task, task)",
             )
         ],
-        lambda plan: races_in_a_queue(plan) and habits_of(plan).cancels_all,
+        lambda plan: races_in_a_queue(plan) and habits_of(plan).cancels_all and not has(plan, "periodic job"),
         "no value lost.*are lost",
         id="cancelling all tasks loses a value",
     ),
