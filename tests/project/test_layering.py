@@ -24,7 +24,7 @@ LAYERS = ("api", "metrics", "order", "raft", "mvcc", "state", "member", "hooks",
 #: if it says why the code cannot be a plugin. Never meet it by joining lines.
 CODE_LINES_MAX = 29_900
 #: The same for the client.
-CLIENT_CODE_LINES_MAX = 16_900
+CLIENT_CODE_LINES_MAX = 17_100
 #: The packages that have a map in each `__init__.py`.
 MAPPED = (KERNEL / "member", KERNEL / "runtime", PLUGINS["trimaran_client"])
 #: The layers without I/O. They must not import WORLD.
@@ -54,6 +54,7 @@ INSIDERS = {
     "trimaran_settings.preflight": "opens the plugins as a starting node does",
     "trimaran_testing.sim": "the simulator replaces the node's clock, threads and disk, and checks its internal state",
     "trimaran_host.closed_store": _FORMATS,
+    "trimaran_host.counters": "must act in the very step in which the store commits",
     "trimaran_host.rollback": "reads the member's versions, which a policy may hide from the program",
     "trimaran_snapshot.etcd_database": _FORMATS,
     "trimaran_snapshot.etcd_deadlines": _FORMATS,

@@ -100,6 +100,7 @@ class Store:
         unhashed_revision: a compaction at this revision computes no hash.
         compacts_in_order: compactions remove the oldest records first, for which they read them.
         on_compaction: called when one has been scheduled.
+        on_commit: called with the records of each transaction, in the step in which they become visible.
         leased: lease by key after `load`; the owner takes it and sets it to an empty dict.
         retired: see `retire`.
         is_hiding: the open transaction is paused, and has changed the index. Reads then find `revision` in the history.
@@ -126,6 +127,7 @@ class Store:
         self.unhashed_revision = -1
         self.compacts_in_order = False
         self.on_compaction: Callable[[], None] | None = None
+        self.on_commit: Callable[[list[Revision]], None] | None = None
         self.leased: dict[bytes, int] = {}
         self.retired = False
         self.is_hiding = False
@@ -519,6 +521,8 @@ class Store:
         self._txn = None
         if records:
             self.revision = txn.main
+            if self.on_commit is not None:
+                self.on_commit(records)
             self.batch.add(records)
             self.pending.add(records)
             for number, prev in enumerate(txn.prevs):

@@ -34,7 +34,7 @@ class Failures:
         self.member = member
         self.log = host.log
         self._signal = host.signal
-        self._data_dir = data_dir
+        self.data_dir = data_dir
         self._failure: NodeError | None = None
         self._removal_logged = False
         self._rejoins = config.initial_cluster_state == AUTO
@@ -94,7 +94,7 @@ class Failures:
 
     def log_lost(self, reason: str) -> None:
         """An outdated copy of the data still has the right incarnation. With another, later starts are refused too."""
-        member, data_dir, failed = self.member, self._data_dir, self.failed
+        member, data_dir, failed = self.member, self.data_dir, self.failed
         self.data_lost(reason)
         if data_dir is None or failed:
             return
@@ -119,7 +119,7 @@ class Failures:
         self.member.mark_removed()
         next_step = "move the data directory aside; to rejoin, add the member again (`member add`)"
         self.log.warning("removed", reason=why, next_step=_REJOINS if self._rejoins else next_step)
-        if self._rejoins and self._data_dir is not None:
+        if self._rejoins and self.data_dir is not None:
             try:
                 mark_removed(self.config.data_dir)
             except OSError as error:

@@ -6,12 +6,14 @@ must not read the time, draw a random number or create a socket in any other way
 
 from __future__ import annotations
 
+import _socket
 import itertools
 import os
 import random
 import socket
 import time
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -19,6 +21,16 @@ from trimaran import clock
 
 #: A flag for `send`: a program may have restored the default action for SIGPIPE.
 NO_SIGNAL: Final = getattr(socket, "MSG_NOSIGNAL", 0)
+
+
+class SharedSocket(_socket.socket):
+    """Closes with its last reference, so that no thread uses a descriptor that another has closed."""
+
+    __del__ = _socket.socket.close  # not a Python function, which could swallow a KeyboardInterrupt
+
+    def end(self) -> None:
+        with suppress(OSError):  # it is no longer connected
+            self.shutdown(socket.SHUT_RDWR)
 
 
 # These look their function up at each call, because libraries such as freezegun and gevent replace it.

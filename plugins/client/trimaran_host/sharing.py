@@ -20,9 +20,11 @@ from trimaran.node import Node
 from trimaran_client.embedded.task_calls import LocalUnaryCall
 from trimaran_client.file_locks import LockFile
 from trimaran_client.remote.endpoint import SOCKET_REQUEST
+from trimaran_client.shared.counters import SOCKET as COUNTERS_SOCKET
 from trimaran_client.shared.run_directory import RunDirectory, leases_of
 from trimaran_etcd.frontend import EtcdFrontend
 from trimaran_etcd.listeners import BACKLOG, Listener
+from trimaran_host.counters import Counters
 from trimaran_support.sockets import bind_file
 
 POLL_S: Final = 0.05
@@ -57,6 +59,8 @@ async def sharing(node: Node, run: RunDirectory, lock: LockFile, *, is_programs_
                 nursery.start_soon(frontend.serve)
             nursery.start_soon(_repeat, node, partial(_listen_on_request, run, lock, listen))
             nursery.start_soon(_repeat, node, partial(_sweep, node, run, lock))
+            if is_programs_own:
+                nursery.start_soon(_repeat, node, Counters(node, run).serve)
             yield
             nursery.cancel_scope.cancel()
         with trio.move_on_after(_PATIENCE_S):
@@ -66,6 +70,7 @@ async def sharing(node: Node, run: RunDirectory, lock: LockFile, *, is_programs_
             node.frontends.remove(frontend)
         with suppress(OSError):  # the next host removes it
             if lock.is_in_place():
+                (run.path / COUNTERS_SOCKET).unlink(missing_ok=True)
                 run.socket.unlink()
 
 

@@ -40,8 +40,7 @@ class DirectReads:
         member.metrics.ranges += served - self._counted
         self._counted = served + 1
         self._next_end = member.overdue_leases.next_end
-        is_observed = self._pipeline.has_plugins or member.activity.longer_than_s < SPAN_MIN_S
-        if is_observed or member.store.values.has_stubs:  # a full cache has to know what is read
+        if is_observed(self._pipeline) or member.store.values.has_stubs:  # a full cache has to know what is read
             self._published.clear()
         elif not self._published and _has_every_write(member) and member.allows(Use.CALL):
             self._published.append([member.store.index.live])
@@ -59,6 +58,11 @@ class DirectReads:
             return None
         next(self._served)
         return wire
+
+
+def is_observed(pipeline: Pipeline) -> bool:
+    """Whether a plugin must see each read."""
+    return pipeline.has_plugins or pipeline.member.activity.longer_than_s < SPAN_MIN_S
 
 
 def _has_every_write(member: Member) -> bool:

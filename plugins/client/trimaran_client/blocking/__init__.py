@@ -10,6 +10,7 @@ followers.py       adapters that open at their first use in each process
 acquiring.py       adapters for methods that acquire or release
 pool.py            connections on which a calling thread does its own I/O
 direct.py          unary calls over those
+routes.py          which thread runs a call
 calling.py         calls of any RPC
 watching.py        scans, watches and leases
 typed.py           the typed view

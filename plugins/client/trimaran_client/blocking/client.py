@@ -28,6 +28,7 @@ from trimaran_client.blocking.lock import BlockingLock
 from trimaran_client.blocking.operating import BlockingAuth, BlockingCluster, BlockingMaintenance
 from trimaran_client.blocking.periodic import BlockingPeriodicJob
 from trimaran_client.blocking.queues import BlockingPriorityQueue, BlockingQueue, BlockingWorkQueue
+from trimaran_client.blocking.routes import Route, route_of
 from trimaran_client.blocking.sessions import BlockingClaim, BlockingElection, BlockingSession
 from trimaran_client.blocking.typed import BlockingCodecView
 from trimaran_client.blocking.undoing import BlockingHistory, BlockingRevert
@@ -52,6 +53,9 @@ P = ParamSpec("P")
 T = TypeVar("T")
 V = TypeVar("V")
 
+# Looking them up in their class would slow down a cached read.
+_CALLING_THREAD, _CLIENT_THREAD = Route.CALLING_THREAD, Route.CLIENT_THREAD
+
 
 class BlockingClient(Adapter[Client]):
     """The methods of `Client` without `await`, for any number of threads.
@@ -75,10 +79,10 @@ class BlockingClient(Adapter[Client]):
         self, method: Callable[Concatenate[Client, P], Coroutine[Any, Any, T]], *args: P.args, **kwargs: P.kwargs
     ) -> T:
         here = self.binding.current().here
-        makes_several_requests = kwargs and kwargs.get("at") is not None
-        if here is None or may_be_lost() or makes_several_requests:
+        route = route_of(kwargs) if kwargs else _CALLING_THREAD
+        if here is None or may_be_lost() or route is _CLIENT_THREAD:
             return super().run(method, *args, **kwargs)
-        if "ttl_s" not in kwargs:
+        if route is _CALLING_THREAD:
             return _complete_here(method(here, *args, **kwargs))
         began = monotonic()
         try:

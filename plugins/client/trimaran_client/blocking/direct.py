@@ -48,7 +48,15 @@ class DirectBackend(View):
         return self._unary(path, request, read_only=path in READ_ONLY)
 
     async def get(self, key: bytes) -> KeyValue | None:
-        return wire.first_key_value(self._unary(wire.RANGE, wire.get_request(key), read_only=True))
+        cache = self._remote.caller.cache
+        if not isinstance(found := cache.look_up(key) if cache else 0, int):
+            self._portal.check_open()
+            self._portal.check_may_wait()
+            return found[1]
+        kv = wire.first_key_value(self._unary(wire.RANGE, wire.get_request(key), read_only=True))
+        if cache:
+            cache.keep(key, found, kv)
+        return kv
 
     async def do(self, op: Op, *, endpoint: str | None = None) -> OpResult:
         if endpoint is not None or (isinstance(op, Get) and op.response_bytes_max):

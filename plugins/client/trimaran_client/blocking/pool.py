@@ -6,7 +6,6 @@ takes no lock: a call from a signal handler gets another connection.
 
 from __future__ import annotations
 
-import _socket
 import os
 import select
 import socket
@@ -22,7 +21,7 @@ from trimaran_client.remote.balancer import Balancer
 from trimaran_client.remote.calls import UnaryResponse
 from trimaran_client.remote.channel import Channel, Metadata
 from trimaran_client.remote.grpc import framed
-from trimaran_client.system import NO_SIGNAL
+from trimaran_client.system import NO_SIGNAL, SharedSocket
 from trimaran_support.socket_paths import socket_address
 
 #: Further concurrent calls share the connection of the client's thread.
@@ -35,21 +34,11 @@ _LATE_READS_MAX: Final = 8
 _POLL_S_MAX: Final = 3600.0
 
 
-class _Socket(_socket.socket):
-    """Closes with its last reference, so that no thread uses a descriptor that another has closed."""
-
-    __del__ = _socket.socket.close  # not a Python function, which could swallow a KeyboardInterrupt
-
-    def end(self) -> None:
-        with suppress(OSError):  # it is no longer connected
-            self.shutdown(socket.SHUT_RDWR)
-
-
 class _Connection:
     def __init__(self, channel: Channel) -> None:
         """Raises OSError."""
         self.channel = channel
-        self.socket = _Socket(socket.AF_UNIX)
+        self.socket = SharedSocket(socket.AF_UNIX)
         release_in_children(self.socket)
         self.socket.setblocking(False)
         with socket_address(channel.endpoint.path) as address:
@@ -158,7 +147,7 @@ class Pool:
         self.route: _Route | None = None
         self._may_connect_at = -inf
         self.is_closed = False
-        self._sockets: set[weakref.ref[_Socket]] = set()
+        self._sockets: set[weakref.ref[SharedSocket]] = set()
 
     def follow(self, balancer: Balancer) -> None:
         """In the client's thread."""

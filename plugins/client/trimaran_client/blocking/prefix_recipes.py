@@ -24,13 +24,13 @@ from trimaran_client.blocking.adapters import (
 from trimaran_client.blocking.client import BlockingClient
 from trimaran_client.blocking.followers import FollowerAdapter, FollowerBinding, FollowerLoop, ValueAdapter
 from trimaran_client.blocking.holding import Entering
-from trimaran_client.blocking.waiting import call_in
+from trimaran_client.blocking.waiting import call_in, may_be_lost
 from trimaran_client.blocking.watching import BlockingScan, BlockingWatch
 from trimaran_client.client import Client
 from trimaran_client.following.prefix_feed import PAGE_SIZE
 from trimaran_client.kinds import check_blocking
 from trimaran_client.locks.session import TTL_S
-from trimaran_client.recipes.cache import HISTORY, SIZE_BYTES_MAX, Cache
+from trimaran_client.recipes.cache import HISTORY, SIZE_BYTES_MAX, Cache, Peek
 from trimaran_client.recipes.leasing_kv import LeasingClient, leasing
 from trimaran_client.recipes.mirror import TXN_OPS_MAX, Copy, CopyProgress, Mirror, copy
 from trimaran_client.recipes.naming import Endpoint, EndpointManager, EndpointWatch, Resolver, Update
@@ -172,7 +172,7 @@ class BlockingCacheChanges(FollowerLoop[Event]):
 
 
 class BlockingCache(FollowerAdapter[Cache]):
-    """`with` is optional: the first use opens it. A peek calls into the client's thread but not the server."""
+    """`with` is optional: the first use opens it. A peek does not call the server."""
 
     def __init__(
         self,
@@ -198,7 +198,16 @@ class BlockingCache(FollowerAdapter[Cache]):
     def __len__(self) -> int:
         return len(self.inner)
 
-    peek = on_thread(Cache.peek)
+    def peek(self, key: KeyLike) -> Peek:
+        bound = self.binding.current()
+        bound.portal.check_open()
+        sequence = bound.inner._sequence
+        if not (sequence % 2 or bound.portal.is_closing or may_be_lost()):
+            found = bound.inner.peek(key)
+            if sequence == bound.inner._sequence:
+                return found
+        return run_on_thread(bound.portal, partial(bound.inner.peek, key))
+
     peek_prefix = on_thread(Cache.peek_prefix)
     get = blocking(Cache.get)
     wait_revision = blocking(Cache.wait_revision)

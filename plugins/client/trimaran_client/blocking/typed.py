@@ -1,4 +1,4 @@
-"""The typed view for threads, with its watches and live values. Codecs run in the client's thread."""
+"""The typed view for threads, with its watches and live values."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from trimaran_client.blocking.holding import Entering
 from trimaran_client.blocking.pulling import PullEvents
 from trimaran_client.blocking.waiting import call_in
 from trimaran_client.client import Client
-from trimaran_client.codec import Codec
+from trimaran_client.codec import Codec, decoded
 from trimaran_client.following.live import Live
 from trimaran_client.requests import KeyLike
 from trimaran_client.threads.portal import Portal
@@ -62,13 +62,18 @@ class BlockingLive(ValueAdapter[V, Live[V]]):
 
 
 class BlockingCodecView(Adapter[CodecView[V]]):
-    """A view of a client that converts values. The codec runs in the client's thread."""
+    """A view of a client that converts values. A codec of your own always runs in the client's thread."""
 
     def __init__(self, client: Adapter[Client], codec: Codec[V] | type[V]) -> None:
         self.binding = client.binding.view(lambda inner: CodecView(inner, codec))
+        self._client, self._codec = client, self.inner._codec
+        self._is_thread_safe = type(self._codec).__module__ == Codec.__module__
 
     def get(self, key: KeyLike) -> V | None:
-        return call_in(self.portal, self.inner.get, key)
+        if not self._is_thread_safe:
+            return call_in(self.portal, self.inner.get, key)
+        kv = self._client.run(Client.get, key)
+        return None if kv is None else decoded(self._codec, kv)
 
     def get_prefix(self, prefix: KeyLike) -> dict[bytes, V]:
         return call_in(self.portal, self.inner.get_prefix, prefix)

@@ -111,6 +111,8 @@ class Cache(Follower):
         self._history_bytes = 0
         self._wanted: list[int] = []
         self._new_wish = False
+        #: Odd during an update, so that other threads can tell whether they have seen a consistent state.
+        self._sequence = 0
 
     async def __aenter__(self) -> Cache:
         """Returns after the prefix was read. Raises ApiError, TooLarge."""
@@ -246,6 +248,13 @@ class Cache(Follower):
         return self.error is None and any(revision > self.revision for revision in self._wanted)
 
     def _take(self, update: PrefixContents | Changes) -> None:
+        self._sequence += 1
+        try:
+            self._update(update)
+        finally:
+            self._sequence += 1
+
+    def _update(self, update: PrefixContents | Changes) -> None:
         if isinstance(update, Changes):
             self._apply(update.events)
         elif self._last_revision:

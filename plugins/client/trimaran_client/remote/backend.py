@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import cast
 
 import anyio
+import anyio.lowlevel
 
 from trimaran_client import wire
 from trimaran_client.backend import LEASE_KEEP_ALIVE, Backend, CallOptions, ResponseStream
@@ -106,10 +107,18 @@ class RemoteBackend(Backend):
     async def get(self, key: bytes) -> KeyValue | None:
         if self._owner.is_ancestor:
             return await (await self._in_child()).get(key)
+        cache = self.caller.cache
+        if not isinstance(found := cache.look_up(key) if cache else 0, int):
+            self.caller.check()
+            await anyio.lowlevel.checkpoint()
+            return found[1]
         bound = self._watches.continuity.revision
         response = await self.caller.unary(wire.RANGE, wire.get_request(key), self.options)
         await self._note(response, bound, key)
-        return wire.first_key_value(response)
+        kv = wire.first_key_value(response)
+        if cache:
+            cache.keep(key, found, kv)
+        return kv
 
     async def put_expiring(self, request: ExpiringPut) -> ExpiringResult:
         return await send_expiring(self.call, request)

@@ -75,6 +75,8 @@ class Balancer:
         self._turn = 0
         #: Called when the endpoints, or their connections or health, have changed.
         self.on_change: Callable[[], None] | None = None
+        #: None unless there is one endpoint, and it is connected. Any thread may read it.
+        self.sole_channel: Channel | None = None
         self._changed = anyio.Event()
 
     @property
@@ -91,11 +93,6 @@ class Balancer:
         """The endpoints that are skipped, as {URL: reason}."""
         found = {sub.endpoint.url: sub.skip_reason for sub in self._subchannels if sub.skip_reason}
         return found | {sub.endpoint.url: str(sub.error) for sub in self._subchannels if sub.error is not None}
-
-    @property
-    def sole_channel(self) -> Channel | None:
-        """None unless there is one endpoint, and it is connected."""
-        return self._usable[0].channel if len(self._subchannels) == len(self._usable) == 1 else None
 
     def set_endpoints(self, endpoints: Iterable[ServerEndpoint]) -> None:
         """Use these endpoints from now on. Running calls at others finish; streams move."""
@@ -220,6 +217,7 @@ class Balancer:
 
     def _note_change(self) -> None:
         self._usable = [sub for sub in self._subchannels if sub.channel.connected and not sub.skip_reason]
+        self.sole_channel = self._usable[0].channel if len(self._subchannels) == len(self._usable) == 1 else None
         if self.on_change is not None:
             self.on_change()
         self._changed.set()

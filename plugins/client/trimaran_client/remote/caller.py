@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable
 from math import inf
-from typing import Generic, TypeAlias, TypeVar
+from typing import Generic, Protocol, TypeAlias, TypeVar
 
 import anyio
 
@@ -35,6 +35,7 @@ from trimaran_client.remote.tokens import ClientToken
 from trimaran_client.system import SYSTEM
 from trimaran_client.tasks import Starter
 from trimaran_client.timeouts import CALL_DEADLINE, Deadline
+from trimaran_client.values import KeyValue
 
 R = TypeVar("R")
 T = TypeVar("T")
@@ -53,6 +54,15 @@ _TOKENS_MAX = 4
 
 class _TimedOut(Exception):
     """A wait exceeded the call's timeout."""
+
+
+class CachedReads(Protocol):
+    """See ../shared/read_cache.py."""
+
+    def look_up(self, key: bytes) -> tuple[int, KeyValue | None] | int:
+        """A tuple with the key's current state; or a counter, to pass to `keep` after reading the key."""
+
+    def keep(self, key: bytes, counter: int, kv: KeyValue | None) -> None: ...
 
 
 class RemoteCaller:
@@ -79,6 +89,7 @@ class RemoteCaller:
         self.random = random
         self.tokens = tokens
         self.detached_calls = DetachedCalls()
+        self.cache: CachedReads | None = None
         self._closed = False
         self._own_loop = OwnLoop()
         self._metadata = metadata

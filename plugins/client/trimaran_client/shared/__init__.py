@@ -13,6 +13,8 @@ restarts.py       the pauses between hosts that keep dying
 joining.py        a client's entry in the run directory
 attachment.py     the states of one client: waiting for a host, replacing it, leaving
 guest.py          a command's connection, which also works if the store is closed
+counters.py       the shared memory that validates cached reads
+read_cache.py     answers a repeated get without a call
 opening.py        `open_store`
 blocking.py       `open_store_blocking`
 """

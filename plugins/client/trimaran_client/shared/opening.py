@@ -19,6 +19,7 @@ from trimaran_client.shared.attachment import Attachment
 from trimaran_client.shared.launch import HOSTED
 from trimaran_client.shared.notices import NoticeReader
 from trimaran_client.shared.plan import Plan, make_plan
+from trimaran_client.shared.read_cache import cache_reads
 from trimaran_client.shared.run_directory import RunDirectory
 from trimaran_client.timeouts import GRACE_S, TIMEOUT_S
 
@@ -84,7 +85,8 @@ class _SharedStore(connect):
         super().__init__("/", **{"send_bytes_max": 2**31 - 1, **options})  # the node's own limit applies
         self._endpoints = [parse_endpoint(str(plan.data_dir))]  # directly, because it may contain a comma
         self._attachment = Attachment(plan)
-        self._notices = NoticeReader(RunDirectory(plan.data_dir))
+        self._run = RunDirectory(plan.data_dir)
+        self._notices = NoticeReader(self._run)
         self._open_timeout_s = open_timeout_s
 
     async def __aenter__(self) -> RemoteClient:
@@ -103,6 +105,10 @@ class _SharedStore(connect):
         self._notices.log_new()
         self._caller.tasks.start_soon(self._notices.follow)
         self._caller.tasks.start_soon(self._attachment.apply_pending)
+        if not (
+            self._caller.tokens.has_user or self._caller.metadata(require_leader=False)
+        ):  # the host must check those
+            self._caller.tasks.start_soon(cache_reads, self._caller, self._run, file)
         return client
 
     async def __aexit__(self, *_: object) -> None:

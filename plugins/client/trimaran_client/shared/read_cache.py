@@ -1,0 +1,115 @@
+"""Answers a repeated `get` of a shared store from memory, and stays linearizable (counters.py).
+
+A result is kept with the value that its key's counter had *before* the call. It is current while the counter is unchanged
+and the lifeline open: that host then still has the data directory, and has shown no one a later value.
+A key with a lease is not kept, because it can expire while the host is paused.
+
+Any thread may read, and so may a signal handler: this takes no lock.
+"""
+
+from __future__ import annotations
+
+import mmap
+import os
+import socket
+from contextlib import ExitStack
+from typing import Final
+
+import anyio
+
+from trimaran.disk.forks import release_in_children
+from trimaran_client.backend import CALL_METADATA
+from trimaran_client.log_relay import LOG
+from trimaran_client.remote.caller import RemoteCaller
+from trimaran_client.remote.retrying import Backoff
+from trimaran_client.shared.counters import FORMAT, SIZE_BYTES, SOCKET, slot_of
+from trimaran_client.shared.run_directory import ClientFile, RunDirectory
+from trimaran_client.system import SYSTEM, SharedSocket
+from trimaran_client.values import KeyValue
+from trimaran_support.socket_paths import socket_address
+
+BYTES_MAX: Final = 16 << 20
+#: The memory of an entry, apart from its keys and value.
+_ENTRY_BYTES: Final = 400
+#: The first and the longest pause before asking a host for its counters.
+_RETRY_S: Final = (0.05, 10.0)
+
+
+class ReadCache:
+    """For one table of counters. Implements remote.caller.CachedReads. Raises OSError."""
+
+    def __init__(self, caller: RemoteCaller, path: str, memory: int, lifeline: int) -> None:
+        self._balancer, self._path = caller.balancer, path
+        self._counters = memoryview(mmap.mmap(memory, SIZE_BYTES, access=mmap.ACCESS_READ)).cast("Q")
+        self.lifeline = SharedSocket(fileno=os.dup(lifeline))
+        self.lifeline.setblocking(False)
+        release_in_children(self.lifeline)
+        self._entries: dict[bytes, tuple[int, KeyValue | None]] = {}
+        self._added_bytes = 0
+
+    def look_up(self, key: bytes) -> tuple[int, KeyValue | None] | int:
+        slot, entry = slot_of(key), self._entries.get(key)
+        if not self._applies():
+            return -1
+        # The system call is also a memory barrier, so the counter is read again after it.
+        if entry and entry[0] == self._counters[slot] and self._is_alive() and entry[0] == self._counters[slot]:
+            return entry
+        return self._counters[slot]
+
+    def keep(self, key: bytes, counter: int, kv: KeyValue | None) -> None:
+        size = _ENTRY_BYTES + 2 * len(key) + (len(kv.value) if kv else 0)
+        if counter < 0 or (kv and kv.lease) or size > BYTES_MAX // 8 or not self._applies():
+            return
+        self._added_bytes += size
+        if self._added_bytes > BYTES_MAX:  # starting over is cheaper than tracking the use of each entry
+            self._entries, self._added_bytes = {}, size
+        self._entries[key] = counter, kv
+
+    def _applies(self) -> bool:
+        """The program may have set other endpoints, or credentials for one call."""
+        channel = self._balancer.sole_channel
+        return channel is not None and channel.endpoint.path == self._path and not CALL_METADATA.get()
+
+    def _is_alive(self) -> bool:
+        try:
+            self.lifeline.recv(1)
+        except BlockingIOError:
+            return True
+        except OSError as error:
+            if error.errno is None:  # from a signal handler
+                raise
+        return False
+
+
+async def cache_reads(caller: RemoteCaller, run: RunDirectory, file: ClientFile) -> None:
+    """Give the client a cache whenever its host offers counters. Until cancelled."""
+    backoff = Backoff(SYSTEM.random, *_RETRY_S)
+    while True:
+        await anyio.sleep(backoff.next_s())
+        try:
+            # The client's file shows that the directory still has the same store.
+            if (cache := await _request(caller, run)) and file.is_in_place():
+                caller.cache, backoff = cache, Backoff(SYSTEM.random, *_RETRY_S)
+                await anyio.wait_readable(cache.lifeline.fileno())
+        except (FileNotFoundError, ConnectionError):  # the host is starting, or offers none
+            pass
+        except OSError as error:
+            LOG.debug("reads are not cached: %s", error)
+        finally:
+            caller.cache = cache = None
+
+
+async def _request(caller: RemoteCaller, run: RunDirectory) -> ReadCache | None:
+    with socket.socket(socket.AF_UNIX) as connection, ExitStack() as received:
+        release_in_children(connection)
+        connection.setblocking(False)
+        with socket_address(str(run.path / SOCKET)) as address:
+            connection.connect(address)
+        await anyio.wait_readable(connection)
+        text, descriptors, _, _ = socket.recv_fds(connection, 16, 2)
+        for each in descriptors:
+            received.callback(os.close, each)
+        match descriptors:
+            case [memory, lifeline] if text == FORMAT:
+                return ReadCache(caller, str(run.socket), memory, lifeline)
+        return None
