@@ -59,7 +59,7 @@ def main(names, rounds, seconds, earlier, parent):
     """Print the medians of alternating rounds."""
     columns = {name: (name, None) for name in names or STORES}
     if earlier:
-        columns |= {f"{name}, earlier": (name, earlier) for name in ("embedded", "client") if name in columns}
+        columns |= {f"{name}, earlier": (name, earlier) for name in ("embedded", "shared", "client") if name in columns}
     found = [
         {title: one_round(name, parent, seconds, site) for title, (name, site) in columns.items()}
         for _ in range(rounds)

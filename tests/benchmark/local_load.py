@@ -7,6 +7,7 @@ import sys
 import threading
 import time
 from pathlib import Path
+from random import Random
 
 from tests.benchmark.local_stores import STORES
 
@@ -18,13 +19,15 @@ VALUES = [b"%04d" % number + _random[4:] for number in range(1009)]
 
 
 def operations(store):
-    values = itertools.cycle(VALUES)
+    values, numbers, random = itertools.cycle(VALUES), itertools.count(), Random(1)
 
     def get(key):
         assert store.get(key) is not None
 
     return {
         "get": get,
+        "first get of a missing key": lambda _: store.get(f"missing/{next(numbers)}"),
+        "get with 5 % puts": lambda key: store.put(key, next(values)) if random.random() < 0.05 else get(key),
         "put": lambda key: store.put(key, next(values)),
         "put with a TTL": store.put_with_ttl and (lambda key: store.put_with_ttl(key, next(values))),
         "increment": lambda _: store.increment("counter"),
@@ -106,7 +109,7 @@ def measure(name, server, seconds):
 
     for key in KEYS:
         store.put(key, _random)
-    for what, operation in operations(store).items():
+    for what, operation in (operations(store) | getattr(store, "recipes", dict)()).items():
         if operation:
             repeat(operation, seconds / 4)
             meter = Meter(name, server)

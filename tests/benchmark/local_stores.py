@@ -17,6 +17,22 @@ class Embedded:
         self.get, self.put, self.increment = self.store.get, self.store.put, self.store.increment
         self.put_with_ttl, self.close = partial(self.store.put, ttl_s=TTL_S), self.store.close
 
+    def recipes(self):
+        from trimaran import client, recipes
+
+        def lock(key):
+            with self.store.lock(key):
+                pass
+
+        def job(_key):
+            queue.enqueue(b"job")
+            with queue.take():
+                pass
+
+        queue, typed = recipes.BlockingWorkQueue(self.store, "queue"), self.store.typed(client.JSON)
+        typed.put("typed", {"port": 8080})
+        return {"typed get": lambda _: typed.get("typed"), "lock and unlock": lock, "job": job}
+
     @staticmethod
     def load():
         import trimaran
