@@ -11,6 +11,7 @@ plan.py           from the arguments of `open_store` to what a host needs
 launch.py         starts a host
 restarts.py       the pauses between hosts that keep dying
 joining.py        a client's entry in the run directory
+head_start.py     starts a host while the client is still being imported
 attachment.py     the states of one client: waiting for a host, replacing it, leaving
 guest.py          a command's connection, which also works if the store is closed
 counters.py       the shared memory that validates cached reads

@@ -134,6 +134,8 @@ class Attachment:
                     if obstacle := run.taken():
                         return obstacle
                     launches += await self._start_host(lock, is_takeover=is_takeover)
+                if run.is_served():
+                    continue
             await anyio.sleep(POLL_S)
 
     def _may_start(self, vacant_s: float) -> bool:

@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 import os
+import sys
 from collections.abc import Mapping
+from contextlib import nullcontext
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Unpack
 
-from trimaran_client.blocking.opening import BlockingRemoteClient, open_in_thread
-from trimaran_client.shared.opening import OPEN_TIMEOUT_S, open_store
+from trimaran_client.shared.head_start import head_start
+from trimaran_client.shared.plan import OPEN_TIMEOUT_S
+from trimaran_client.threads.monkeypatching import check_not_patched
 from trimaran_client.timeouts import TIMEOUT_S
 
 if TYPE_CHECKING:
+    from trimaran_client.blocking.opening import BlockingRemoteClient
     from trimaran_settings.model import NodeSettings
 
 
@@ -27,8 +31,15 @@ def open_store_blocking(
 
     It is open until its `with` block exits, `store.close()` is called or the program exits.
     """
-    return open_in_thread(
-        open_store(
-            location, timeout_s=timeout_s, open_timeout_s=open_timeout_s, client_options=client_options, **settings
+    check_not_patched()
+    is_loaded = "trimaran_client.blocking.opening" in sys.modules
+    # Checking settings and options needs the imports, and a mistake in them must not create a store.
+    with nullcontext() if is_loaded or settings or client_options else head_start(location):
+        from trimaran_client.blocking.opening import open_in_thread
+        from trimaran_client.shared.opening import open_store
+
+        return open_in_thread(
+            open_store(
+                location, timeout_s=timeout_s, open_timeout_s=open_timeout_s, client_options=client_options, **settings
+            )
         )
-    )

@@ -54,20 +54,25 @@ class Entry:
             raise StorageError(f"{path} was deleted, moved or replaced while the store was open")
         self._had_data = self._had_data or is_used(path)
 
-    async def join(self) -> None:
+    def prepare(self) -> None:
         run = self._run
         self.check_store()
         run.create()
         if self._directory is not None:  # the next host must know that this client may hold a lock
             self._visits.add(parse_endpoint(str(run.data_dir)))
         self._directory = run.data_dir.stat()
+
+    async def join(self) -> None:
+        run = self._run
+        self.prepare()
         with ExitStack() as waiting:
-            while not self._try_to_join():
+            while not self.try_to_join():
                 if lock := run.try_lock(run.next_lock):  # tells a command's host to exit
                     waiting.enter_context(lock)
                 await anyio.sleep(POLL_S)  # a wait for flock cannot be cancelled
 
-    def _try_to_join(self) -> bool:
+    def try_to_join(self) -> bool:
+        """Only after `prepare`."""
         run, own = self._run, self._plan.terms
         if (lock := run.try_lock(run.join_lock)) is None:
             return False

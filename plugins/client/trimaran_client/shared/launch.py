@@ -13,8 +13,8 @@ import pickle
 import socket
 import subprocess
 import sys
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any, Final
 
@@ -26,7 +26,7 @@ from trimaran.failures import StartupError
 from trimaran_client.file_locks import NO_FORK, LockFile
 from trimaran_client.log_relay import LOG
 from trimaran_client.shared.plan import Plan
-from trimaran_client.shared.run_directory import POLL_S, RunDirectory
+from trimaran_client.shared.run_directory import RunDirectory
 from trimaran_client.shared.terms import FIRST_RELEASE
 from trimaran_client.system import NO_SIGNAL, SYSTEM
 
@@ -37,6 +37,7 @@ _BOOTSTRAP: Final = (
 )
 #: How long the last client waits for the host to exit, which may take 10 s to complete a backup.
 EXIT_S: Final = 20.0
+_EXIT_POLL_S: Final = 0.005
 _SEND_S: Final = 30.0
 #: In a host: its own directory.
 HOSTED: Final[set[Path]] = set()
@@ -46,6 +47,20 @@ async def launch(plan: Plan, run: RunDirectory, lock: LockFile, **role: Any) -> 
     """Wait until a new host is ready or has exited. False if it has died. Raises its StartupError, or OSError.
 
     `role` has further arguments of its `main`. Closes `lock`. If this is cancelled, the host continues for the other clients.
+    """
+    with launched(plan, run, lock, **role) as channel:
+        report = await _read_report(channel)
+    if report.endswith(b"\n") and (failure := json.loads(report)):
+        kind = getattr(trimaran, failure["kind"], None)
+        raise (kind if isinstance(kind, type) and issubclass(kind, StartupError) else StartupError)(failure["text"])
+    return report.endswith(b"\n")
+
+
+@contextmanager
+def launched(plan: Plan, run: RunDirectory, lock: LockFile, **role: Any) -> Iterator[socket.socket]:
+    """Like `launch`, but yields the socket on which the host will report.
+
+    It sends without awaiting, so that a blocked event loop does not hold up the other clients' host.
     """
     request = {"version": FIRST_RELEASE, "lock": lock.fileno(), "settings": plan.pickled_settings, **role}
     with lock, NO_FORK:
@@ -65,14 +80,13 @@ async def launch(plan: Plan, run: RunDirectory, lock: LockFile, **role: Any) -> 
             raise
     try:
         with own:
-            report = await _exchange(own, pickle.dumps((plan.import_path, request)))
+            own.settimeout(_SEND_S)  # it only waits if the request exceeds the socket's buffer
+            with suppress(ConnectionError):  # the host has died
+                own.sendall(pickle.dumps((plan.import_path, request)), NO_SIGNAL)
+            yield own
     finally:
         starter.kill()  # it has exited long ago, unless this was cancelled immediately
         starter.wait()
-    if report.endswith(b"\n") and (failure := json.loads(report)):
-        kind = getattr(trimaran, failure["kind"], None)
-        raise (kind if isinstance(kind, type) and issubclass(kind, StartupError) else StartupError)(failure["text"])
-    return report.endswith(b"\n")
 
 
 async def wait_for_exit(run: RunDirectory, is_exiting: Callable[[], bool], timeout_s: float = EXIT_S) -> None:
@@ -83,7 +97,7 @@ async def wait_for_exit(run: RunDirectory, is_exiting: Callable[[], bool], timeo
             if SYSTEM.monotonic() > ends_at:
                 raise TimeoutError(f"it has not exited within {timeout_s:g} s")
             with anyio.CancelScope(shield=True):
-                await anyio.sleep(POLL_S)
+                await anyio.sleep(_EXIT_POLL_S)
     except (OSError, StartupError) as error:
         LOG.warning("the host of %s may still be running: %s", run.data_dir, error)
 
@@ -122,12 +136,9 @@ def _interpreter() -> str:
     )
 
 
-async def _exchange(channel: socket.socket, request: bytes) -> bytes:
-    """Sends without awaiting, so that a blocked event loop does not hold up the other clients' host."""
-    channel.settimeout(_SEND_S)  # it only waits if the request exceeds the socket's buffer
+async def _read_report(channel: socket.socket) -> bytes:
     report = b""
     with suppress(ConnectionError):  # the host has died
-        channel.sendall(request, NO_SIGNAL)
         while not report.endswith(b"\n"):
             await anyio.wait_readable(channel)
             if not (data := channel.recv(65536)):

@@ -22,6 +22,7 @@ from trimaran_client.shared.run_directory import RunDirectory
 from trimaran_client.shared.terms import LOG_SETTINGS, PLUGIN_CODE, Terms
 from trimaran_support.locations import expand_home, path_mistake
 
+OPEN_TIMEOUT_S: Final = 30.0
 _CONFIG_SUFFIXES: Final = (".toml", ".yaml", ".yml")
 
 
@@ -66,14 +67,16 @@ def make_plan(location: str | os.PathLike[str] | None, keywords: Mapping[str, An
     return Plan(Path(os.path.realpath(resolved.config.data_dir)), terms, tuple(given), settings)
 
 
+def is_config_file(path: str) -> bool:
+    return os.path.isfile(path) or (path.endswith(_CONFIG_SUFFIXES) and not os.path.isdir(path))
+
+
 def _with_location(location: str | os.PathLike[str] | None, keywords: Mapping[str, Any]) -> dict[str, Any]:
     if location is None:
         if not keywords.keys() & {"data_dir", "config_file"}:
             raise TypeError("the store's location is missing: pass a directory, a configuration file or a URL")
         return dict(keywords)
-    path = expand_home(location)
-    is_file = os.path.isfile(path) or (path.endswith(_CONFIG_SUFFIXES) and not os.path.isdir(path))
-    name = "config_file" if is_file else "data_dir"
+    name = "config_file" if is_config_file(expand_home(location)) else "data_dir"
     if name in keywords:
         raise TypeError(f"pass either the location or {name}, not both")
     return {**keywords, name: location}
