@@ -108,7 +108,7 @@ def test_host_exits_after_its_last_client_is_killed(tmp_path):
     with holding(HOLDER, tmp_path):
         assert has_host(tmp_path)
     until(lambda: not has_host(tmp_path))
-    assert sorted(os.listdir(tmp_path / "trimaran.run")) == ["host.lock", "host.log", "join.lock", "terms"]
+    assert sorted(os.listdir(tmp_path / "trimaran.run")) == ["host.lock", "host.log", "join.lock", "ports", "terms"]
     with trimaran.open_node_blocking(data_dir=tmp_path) as node:
         assert node.leases() == ()
 
