@@ -18,7 +18,7 @@ from trimaran_client.remote.endpoint import parse_endpoint
 from trimaran_client.shared.attachment import Attachment
 from trimaran_client.shared.launch import HOSTED
 from trimaran_client.shared.notices import NoticeReader
-from trimaran_client.shared.plan import Plan, make_plan
+from trimaran_client.shared.plan import OPEN_TIMEOUT_S, Plan, make_plan
 from trimaran_client.shared.read_cache import cache_reads
 from trimaran_client.shared.run_directory import RunDirectory
 from trimaran_client.timeouts import GRACE_S, TIMEOUT_S
@@ -26,7 +26,6 @@ from trimaran_client.timeouts import GRACE_S, TIMEOUT_S
 if TYPE_CHECKING:
     from trimaran_settings.model import NodeSettings
 
-OPEN_TIMEOUT_S: Final = 30.0
 _URL: Final = re.compile(r"(https?|unixs?)://", re.IGNORECASE)
 #: A program that passes one of these relies on it, so it is not ignored for a remote cluster.
 _RELIED_ON: Final = re.compile(r"admission|auth.*|observers|audit_log|wrappers|tasks|backup_url|.*_file|client_tls")
