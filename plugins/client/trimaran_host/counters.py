@@ -23,6 +23,7 @@ from trimaran.member.base.condition import Use
 from trimaran.member.pipeline.direct_reads import is_observed
 from trimaran.mvcc.revision import Revision
 from trimaran.runtime.node import Node
+from trimaran_client.file_locks import LockFile
 from trimaran_client.shared.counters import FORMAT, SIZE_BYTES, SOCKET, slot_of
 from trimaran_client.shared.run_directory import RunDirectory
 from trimaran_etcd.listeners import BACKLOG
@@ -57,7 +58,8 @@ def _unnamed_file() -> IO[bytes]:
 
 
 class Counters:
-    def __init__(self, node: trimaran.node.Node, run: RunDirectory) -> None:
+    def __init__(self, node: trimaran.node.Node, run: RunDirectory, host_lock: LockFile) -> None:
+        self._host_lock = host_lock
         self._node = cast(Node, node)
         self._path = run.path / SOCKET
         self._store = self._node.member.store
@@ -69,6 +71,8 @@ class Counters:
         self._path.unlink(missing_ok=True)
         with bind_file(str(self._path), BACKLOG) as listener, ExitStack() as stack:
             stack.callback(self._close_table)
+            if not self._host_lock.is_in_place():  # the path may now belong to another store
+                return
             while True:
                 await trio.lowlevel.wait_readable(listener)
                 with suppress(BlockingIOError, ConnectionError), listener.accept()[0] as client:  # it may have left
@@ -76,6 +80,7 @@ class Counters:
                         socket.send_fds(client, [FORMAT], table.descriptors)
 
     def _open_table(self) -> _Table | None:
+        """Over PostgreSQL, even a lone member is never `is_current`, because another may have written."""
         node = self._node
         if node.data_dir is not None and node.member.is_current and self._is_allowed():
             self._table, self._store = _Table(node.data_dir.fileno()), node.member.store
@@ -91,7 +96,8 @@ class Counters:
 
     def _is_allowed(self) -> bool:
         member = self._node.member
-        return len(member.machine.members) == 1 and member.allows(Use.CALL) and not is_observed(self._node.pipeline)
+        serves = member.allows(Use.CALL) and member.allows(Use.READ)
+        return len(member.machine.members) == 1 and serves and not is_observed(self._node.pipeline)
 
     def _close_unless_allowed(self) -> None:
         """The end of a turn is soon enough: a new member or a repaired state serves nothing before a later one."""

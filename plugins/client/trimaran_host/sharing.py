@@ -60,7 +60,7 @@ async def sharing(node: Node, run: RunDirectory, lock: LockFile, *, is_programs_
             nursery.start_soon(_repeat, node, partial(_listen_on_request, run, lock, listen))
             nursery.start_soon(_repeat, node, partial(_sweep, node, run, lock))
             if is_programs_own:
-                nursery.start_soon(_repeat, node, Counters(node, run).serve)
+                nursery.start_soon(_repeat, node, Counters(node, run, lock).serve)
             yield
             nursery.cancel_scope.cancel()
         with trio.move_on_after(_PATIENCE_S):
@@ -68,10 +68,10 @@ async def sharing(node: Node, run: RunDirectory, lock: LockFile, *, is_programs_
     finally:
         if is_own_frontend and frontend in node.frontends:
             node.frontends.remove(frontend)
-        with suppress(OSError):  # the next host removes it
-            if lock.is_in_place():
-                (run.path / COUNTERS_SOCKET).unlink(missing_ok=True)
-                run.socket.unlink()
+        for path in (run.socket, run.path / COUNTERS_SOCKET):
+            with suppress(OSError):  # the next host removes it
+                if lock.is_in_place():
+                    path.unlink()
 
 
 def _new_frontend(node: Node) -> EtcdFrontend:

@@ -77,6 +77,7 @@ class Balancer:
         self.on_change: Callable[[], None] | None = None
         #: None unless there is one endpoint, and it is connected. Any thread may read it.
         self.sole_channel: Channel | None = None
+        self.has_changed_endpoints = False
         self._changed = anyio.Event()
 
     @property
@@ -97,6 +98,7 @@ class Balancer:
     def set_endpoints(self, endpoints: Iterable[ServerEndpoint]) -> None:
         """Use these endpoints from now on. Running calls at others finish; streams move."""
         wanted = {endpoint.url: endpoint for endpoint in endpoints}
+        self.has_changed_endpoints |= bool(self._subchannels) and tuple(wanted) != self.endpoints
         kept = [sub for sub in self._subchannels if sub.endpoint.url in wanted]
         for sub in self._subchannels:
             if sub not in kept:

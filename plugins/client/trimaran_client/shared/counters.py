@@ -2,7 +2,7 @@
 
 A client that connects to the socket `counters` gets two descriptors: memory with a counter for each hash of a key, and a
 *lifeline*, a socket that carries no data. The counters count only while its other end is open, so a killed host leaves
-nothing valid behind. The memory has no name, so nothing can truncate it or restore an old copy, and no disk is written.
+nothing valid behind. The memory has no name, so no clean-up or restore of files can truncate or replace it.
 """
 
 from __future__ import annotations

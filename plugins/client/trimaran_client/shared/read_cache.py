@@ -38,8 +38,8 @@ _RETRY_S: Final = (0.05, 10.0)
 class ReadCache:
     """For one table of counters. Implements remote.caller.CachedReads. Raises OSError."""
 
-    def __init__(self, caller: RemoteCaller, path: str, memory: int, lifeline: int) -> None:
-        self._balancer, self._path = caller.balancer, path
+    def __init__(self, caller: RemoteCaller, memory: int, lifeline: int) -> None:
+        self._balancer = caller.balancer
         self._counters = memoryview(mmap.mmap(memory, SIZE_BYTES, access=mmap.ACCESS_READ)).cast("Q")
         self.lifeline = SharedSocket(fileno=os.dup(lifeline))
         self.lifeline.setblocking(False)
@@ -67,8 +67,8 @@ class ReadCache:
 
     def _applies(self) -> bool:
         """The program may have set other endpoints, or credentials for one call."""
-        channel = self._balancer.sole_channel
-        return channel is not None and channel.endpoint.path == self._path and not CALL_METADATA.get()
+        balancer = self._balancer
+        return balancer.sole_channel is not None and not (balancer.has_changed_endpoints or CALL_METADATA.get())
 
     def _is_alive(self) -> bool:
         try:
@@ -111,5 +111,5 @@ async def _request(caller: RemoteCaller, run: RunDirectory) -> ReadCache | None:
             received.callback(os.close, each)
         match descriptors:
             case [memory, lifeline] if text == FORMAT:
-                return ReadCache(caller, str(run.socket), memory, lifeline)
+                return ReadCache(caller, memory, lifeline)
         return None
