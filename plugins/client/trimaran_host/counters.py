@@ -68,16 +68,19 @@ class Counters:
 
     async def serve(self) -> None:
         """Until cancelled. Raises OSError."""
+        if not self._host_lock.is_in_place():  # the path may now belong to another store
+            return
         self._path.unlink(missing_ok=True)
         with bind_file(str(self._path), BACKLOG) as listener, ExitStack() as stack:
             stack.callback(self._close_table)
-            if not self._host_lock.is_in_place():  # the path may now belong to another store
+            if not self._host_lock.is_in_place():
                 return
             while True:
                 await trio.lowlevel.wait_readable(listener)
                 with suppress(BlockingIOError, ConnectionError), listener.accept()[0] as client:  # it may have left
                     if table := self._table or self._open_table():
-                        socket.send_fds(client, [FORMAT], table.descriptors)
+                        with suppress(OSError):  # the client asks again
+                            socket.send_fds(client, [FORMAT], table.descriptors)
 
     def _open_table(self) -> _Table | None:
         """Over PostgreSQL, even a lone member is never `is_current`, because another may have written."""

@@ -62,7 +62,10 @@ class BlockingLive(ValueAdapter[V, Live[V]]):
 
 
 class BlockingCodecView(Adapter[CodecView[V]]):
-    """A view of a client that converts values. A codec of your own always runs in the client's thread."""
+    """A view of a client that converts values.
+
+    `get` runs a model's validators in the calling thread. A codec of your own always runs in the client's thread.
+    """
 
     def __init__(self, client: Adapter[Client], codec: Codec[V] | type[V]) -> None:
         self.binding = client.binding.view(lambda inner: CodecView(inner, codec))

@@ -9,6 +9,7 @@ from contextlib import nullcontext
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Unpack
 
+from trimaran_client.durations import seconds
 from trimaran_client.shared.head_start import head_start
 from trimaran_client.shared.plan import OPEN_TIMEOUT_S
 from trimaran_client.threads.monkeypatching import check_not_patched
@@ -33,8 +34,10 @@ def open_store_blocking(
     """
     check_not_patched()
     is_loaded = "trimaran_client.blocking.opening" in sys.modules
+    limits = seconds(timeout_s), seconds(open_timeout_s)
+    is_valid = all(each is None or (isinstance(each, int | float) and each > 0) for each in limits)
     # Checking settings and options needs the imports, and a mistake in them must not create a store.
-    with nullcontext() if is_loaded or settings or client_options else head_start(location):
+    with nullcontext() if is_loaded or settings or client_options or not is_valid else head_start(location):
         from trimaran_client.blocking.opening import open_in_thread
         from trimaran_client.shared.opening import open_store
 

@@ -57,9 +57,11 @@ class ReadCache:
         return self._counters[slot]
 
     def keep(self, key: bytes, counter: int, kv: KeyValue | None) -> None:
-        size = _ENTRY_BYTES + 2 * len(key) + (len(kv.value) if kv else 0)
+        size = _size_bytes(key, kv)
         if counter < 0 or (kv and kv.lease) or size > BYTES_MAX // 8 or not self._applies():
             return
+        if old := self._entries.pop(key, None):
+            self._added_bytes -= _size_bytes(key, old[1])
         self._added_bytes += size
         if self._added_bytes > BYTES_MAX:  # starting over is cheaper than tracking the use of each entry
             self._entries, self._added_bytes = {}, size
@@ -79,6 +81,10 @@ class ReadCache:
             if error.errno is None:  # from a signal handler
                 raise
         return False
+
+
+def _size_bytes(key: bytes, kv: KeyValue | None) -> int:
+    return _ENTRY_BYTES + 2 * len(key) + (len(kv.value) if kv else 0)
 
 
 async def cache_reads(caller: RemoteCaller, run: RunDirectory, file: ClientFile) -> None:
