@@ -71,7 +71,8 @@ def concurrently(start_worker, get_store, what, seconds):
         calls = None
         try:
             operation = operations(get_store())[what]
-            operation(KEYS[0])
+            for key in KEYS * 2 if what == "get" else KEYS[:1]:  # reads are measured warm, as from one thread
+                operation(key)
             ready.wait(60)
             calls = repeat(operation, max(began.value + seconds - time.monotonic(), 0))
         finally:
@@ -90,7 +91,7 @@ def concurrently(start_worker, get_store, what, seconds):
 
 async def get_from_asyncio(name, server, seconds):
     async with STORES[name].open_async() as store:
-        for _ in range(2):  # the first pass warms up
+        for _ in range(3):  # the first passes warm up
             meter = Meter(name, server)
             found = [await store.get(key) is not None for key in keys_for(seconds)]
         assert all(found)
@@ -115,6 +116,8 @@ def measure(name, server, seconds):
             meter = Meter(name, server)
             calls = repeat(operation, seconds)
             found |= {f"{what}, CPU µs": meter.cpu_us(calls), f"{what}, per second": meter.rate(calls)}
+    for key in KEYS:  # without the TTLs of an earlier load
+        store.put(key, _random)
     for what in ("get", "put"):
         found[f"{what}, 8 threads, per second"] = concurrently(threading.Thread, lambda: store, what, seconds)
     store.close()
