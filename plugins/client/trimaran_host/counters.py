@@ -46,8 +46,8 @@ class _Table:
             own, lifeline = (stack.enter_context(each) for each in socket.socketpair())
             release_in_children(own)
             stack.callback(own.shutdown, socket.SHUT_RDWR)  # a child that was just forked may have a copy
-            # This is never received. It keeps the data directory locked until the lifeline has closed, in whatever order
-            # the system closes the descriptors of a killed process.
+            # This is never received. It keeps the data directory locked until the lifeline has closed: the system
+            # may close the descriptors of a killed process in any order.
             socket.send_fds(lifeline, [b"-"], [directory_lock])
             self.descriptors = [memory.fileno(), lifeline.fileno()]
             self.close = stack.pop_all().close

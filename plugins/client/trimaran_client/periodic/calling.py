@@ -14,6 +14,7 @@ from traceback import walk_tb
 import anyio
 import anyio.to_thread
 
+from trimaran.failures import failures_of
 from trimaran_client.kinds import is_generator_function
 from trimaran_client.locks.claim import Claim
 from trimaran_client.periodic.exiting import delaying_exit, prepare_for_exit
@@ -76,12 +77,9 @@ class JobFunction:
                 try:
                     await result
                 except BaseExceptionGroup as group:  # a task group wraps an exit
-                    found: BaseException | None = group.subgroup(SystemExit)
-                    while isinstance(found, BaseExceptionGroup):
-                        found = found.exceptions[0]
-                    if found is None:
+                    if (exits := group.subgroup(SystemExit)) is None:
                         raise
-                    raise found from group
+                    raise failures_of(exits)[0] from group
 
     def _in_thread(self, claim: Claim, arguments: list[Run]) -> list[object]:
         """The result is in a list, because trio rejects a coroutine from a thread."""
@@ -109,7 +107,7 @@ def _ending_only_the_run(kind: type[BaseException]) -> Iterator[None]:
 
 
 def _is_from_signal_handler(error: BaseException) -> bool:
-    """A handler runs inside whatever the main thread is doing, and its `sys.exit` is meant for the program."""
+    """A signal handler can interrupt a run on the main thread, but its `sys.exit` is meant for the program."""
     frames = [frame for frame, _ in walk_tb(error.__traceback__)]
     handlers = {getattr(signal.getsignal(each), "__code__", None) for each in signal.valid_signals()}
     if any(frame.f_code in handlers for frame in frames[1:]):

@@ -24,7 +24,7 @@ from trimaran_support.locations import expand_home
 
 @contextmanager
 def head_start(location: str | os.PathLike[str] | None) -> Iterator[None]:
-    """The block must open the store without settings. Does nothing unless `location` is a directory that nobody uses."""
+    """The block must open the store without settings. Does nothing unless `location` is a closed store's directory."""
     with ExitStack() as stack:
         with suppress(OSError, StartupError):
             if location is not None and not is_config_file(expand_home(location)):

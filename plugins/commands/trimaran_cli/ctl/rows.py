@@ -16,7 +16,7 @@ from trimaran_cli.ctl.printer import Table, emit, show_table, unsupported
 from trimaran_cli.ctl.printer_keys import short_text
 from trimaran_client.client import Client
 
-#: Whatever a user has written must be bytes: only those are escaped and truncated.
+#: Names, labels, errors and values from the store must be bytes: only those are escaped and truncated.
 Row: TypeAlias = Mapping[str, bytes | str | int | None]
 
 _CELL_BYTES_MAX: Final = 120
