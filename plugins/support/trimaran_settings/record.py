@@ -86,6 +86,7 @@ def write_record(config: NodeConfig) -> None:
     path, content = config.data_dir / FILE, _encoded(record._asdict())
     with suppress(OSError):  # a missing or unreadable file is replaced
         if path.read_bytes() == content:
+            os.utime(path)  # a command compares this time with that of the terms of release 0.5
             return
     if is_used(config.data_dir):
         replace_file(path, content)

@@ -143,6 +143,17 @@ def test_hung_host_of_a_cancelled_command_exits(tmp_path):
         until(lambda: not has_host(data))
 
 
+def test_unchanged_record_replaces_the_terms_of_a_rollback(tmp_path):
+    open_node_blocking(data_dir=tmp_path, admission=[lambda _: None]).close()
+    (run := RunDirectory(tmp_path)).create()
+    write_terms(run, Terms("0.5.0", {}))
+    for second, path in enumerate([tmp_path / record.FILE, run.terms]):
+        os.utime(path, (second, second))
+    assert not guest_settings(run).config.admission
+    open_node_blocking(data_dir=tmp_path, admission=[lambda _: None]).close()
+    assert guest_settings(run).config.admission
+
+
 def test_record_has_no_secret():
     options = {"wrapper.vault": {"pin": "hunter2"}, "observer.hook": {"urls": ["https://host/hunter2"]}}
     options["admission.limits"] = {"rules": [{"max_keys": 3}]}
