@@ -12,6 +12,7 @@ wire.py                between those and the API's messages
 errors.py              all errors, by their public names
 kinds.py               detects the wrong kind of client or function
 durations.py           seconds or a timedelta
+wall_clock.py          how far recipes trust the time of day
 batching.py            divides operations into transactions
 aliases.py             lets a pydantic model read what it writes
 round_trip.py          compares a value with what a codec reads back

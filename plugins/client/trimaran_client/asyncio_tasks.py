@@ -19,8 +19,8 @@ from typing import Any, Final
 
 class _LoopTasks:
     def __init__(self) -> None:
-        #: Each with its `stop` and `stops_last` (tasks.spawn). asyncio itself keeps only weak references to tasks.
-        self.running: dict[asyncio.Task[None], tuple[Callable[[], object], bool]] = {}
+        #: Each with its `stop` and `stage` (tasks.spawn). asyncio itself keeps only weak references to tasks.
+        self.running: dict[asyncio.Task[None], tuple[Callable[[], object], int]] = {}
         self._finalizer = self._stop_with_loop()
         self._advance_finalizer()
 
@@ -40,7 +40,8 @@ class _LoopTasks:
         except GeneratorExit:
             await _wait_for_other_generators()
             while self.running:
-                tasks = [task for task, (_, stops_last) in self.running.items() if not stops_last] or [*self.running]
+                earliest = min(stage for _, stage in self.running.values())
+                tasks = [task for task, (_, stage) in self.running.items() if stage == earliest]
                 for task in tasks:
                     self.running[task][0]()
                 await asyncio.wait(tasks)
@@ -61,12 +62,12 @@ async def _wait_for_other_generators() -> None:
 
 
 def spawn_unlisted_task(
-    coroutine: Coroutine[Any, Any, None], context: Context, stop: Callable[[], object], *, stops_last: bool
+    coroutine: Coroutine[Any, Any, None], context: Context, stop: Callable[[], object], stage: int
 ) -> None:
     loop = asyncio.get_running_loop()
     tasks = _BY_LOOP[loop] = _BY_LOOP.get(loop) or _LoopTasks()
     # Not `create_task`: the program's task factory may start it before this function returns.
     task = asyncio.Task(coroutine, loop=loop, context=context)
     asyncio._unregister_task(task)
-    tasks.running[task] = stop, stops_last
+    tasks.running[task] = stop, stage
     task.add_done_callback(tasks.remove)

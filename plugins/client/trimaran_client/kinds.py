@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable
-from functools import wraps
+from functools import partial, wraps
+from types import MethodType
 from typing import Any, TypeVar, cast
 
 F = TypeVar("F", bound=Callable[..., Any])
@@ -36,13 +37,20 @@ def is_generator_function(function: Callable[..., object]) -> bool:
     return any(inspect.isgeneratorfunction(each) or inspect.isasyncgenfunction(each) for each in layers)
 
 
+class _AsyncOnly(partial[Any]):
+    """`inspect.iscoroutinefunction` looks through a partial. Python 3.11 has no other way to mark a wrapper."""
+
+    def __call__(self, /, *args: Any, **kwargs: Any) -> Any:
+        check_async(*args, *kwargs.values())
+        return self.func(*args, **kwargs)
+
+    def __get__(self, instance: object, _owner: type | None = None) -> Callable[..., Any]:
+        return self if instance is None else MethodType(self, instance)
+
+    def __reduce__(self) -> str:
+        return self.func.__qualname__
+
+
 def async_only(function: F) -> F:
     """For a coroutine function: checks its arguments at the call, because a thread would never await it."""
-
-    @wraps(function)
-    def call(*args: Any, **kwargs: Any) -> Any:
-        check_async(*args, *kwargs.values())
-        return function(*args, **kwargs)
-
-    mark = getattr(inspect, "markcoroutinefunction", None)  # since Python 3.12
-    return cast(F, mark(call) if mark else call)
+    return cast(F, wraps(function)(_AsyncOnly(function)))

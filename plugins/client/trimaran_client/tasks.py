@@ -13,6 +13,7 @@ import asyncio
 import sys
 from collections.abc import Callable, Coroutine, Iterable
 from contextvars import Context
+from enum import IntEnum
 from functools import partial
 from typing import Any, Protocol, Self
 
@@ -28,24 +29,34 @@ class Starter(Protocol):
     def start_soon(self, task: Callable[..., Coroutine[Any, Any, Any]], /, *args: Any) -> object: ...
 
 
+class Stage(IntEnum):
+    """The order in which tasks stop if their loop ends before the client is closed."""
+
+    #: It runs a function of the program, which needs a working client.
+    FIRST = 0
+    ORDINARY = 1
+    #: Other tasks depend on it, as on a connection.
+    LAST = 2
+
+
 def spawn(
     task: Callable[[], Coroutine[Any, Any, None]],
     context: Context,
     stop: Callable[[], object],
     *,
-    stops_last: bool = False,
+    stage: Stage = Stage.ORDINARY,
 ) -> None:
     """Run `task`, which must not raise. It always starts, so its `finally` blocks run.
 
-    If its loop ends first, trio cancels it. Under asyncio, `stop` is called and must make it end. For a task that `stops_last`,
-    such as a connection's, that happens when the others have ended.
+    If its loop ends first, `stop` is called when the tasks of earlier stages have ended, and must make it end. Under trio,
+    that applies to the first stage; trio then cancels all other tasks.
     """
     if "trio" in sys.modules and not in_asyncio_task():
         from trimaran_client.system_tasks import try_to_spawn_system_task
 
-        if try_to_spawn_system_task(task, context):
+        if try_to_spawn_system_task(task, context, stop if stage is Stage.FIRST else None):
             return
-    spawn_unlisted_task(task(), context, stop, stops_last=stops_last)
+    spawn_unlisted_task(task(), context, stop, stage)
 
 
 async def wait_uninterrupted(events: Callable[[], Iterable[anyio.Event]]) -> None:
@@ -94,7 +105,7 @@ class Tasks:
         if self._closing and not self._running:
             raise RuntimeError("the client or recipe is closed, so it cannot start a task")
         scope = anyio.CancelScope()
-        spawn(partial(self._run, scope, partial(task, *args)), Context(), scope.cancel, stops_last=True)
+        spawn(partial(self._run, scope, partial(task, *args)), Context(), scope.cancel, stage=Stage.LAST)
         self._running[scope] = anyio.Event()
 
     async def _run(self, scope: anyio.CancelScope, task: Callable[[], Coroutine[Any, Any, Any]]) -> None:

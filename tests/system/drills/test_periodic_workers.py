@@ -1,6 +1,6 @@
 """Three processes share a periodic job, and are killed, paused and redeployed at random.
 
-Whether a period is missed depends on the speed of the machine here, so the simulator checks that.
+In real time, a slow machine misses periods too. So the drill also runs with a time of day that only the test advances.
 """
 
 import json
@@ -8,6 +8,7 @@ import os
 import signal
 import subprocess
 import sys
+import time
 from collections import Counter
 from contextlib import ExitStack
 from itertools import pairwise
@@ -23,10 +24,13 @@ from trimaran_client.periodic.record import Record
 
 pytestmark = pytest.mark.long
 
-PERIOD_S = 0.4
+START, PERIOD_S = 2e9, 0.5
 WORKER = f"""
 import json, os, signal, sys, time, trimaran
 signal.signal(signal.SIGTERM, lambda *_: sys.exit())
+if sys.argv[2:]:
+    from trimaran_client.system import SYSTEM
+    SYSTEM.unix_time = lambda: os.stat(sys.argv[2]).st_mtime
 store = trimaran.open_store_blocking(sys.argv[1], open_timeout_s=120)
 
 def note(*fields):
@@ -44,24 +48,37 @@ while True:
 """
 
 
-@pytest.mark.parametrize("kind", ["shared", servers.ETCD])
-def test_workers_under_faults_start_each_period_at_most_once(tmp_path, kind):
+@pytest.mark.parametrize(("kind", "is_stepped"), [("shared", True), (servers.ETCD, True), ("shared", False)])
+def test_workers_under_faults_start_each_period_at_most_once(tmp_path, kind, is_stepped):
     def noted(event):
         lines = (tmp_path / "events").read_text().split("\n")[:-1]
         return [number for name, number in map(json.loads, lines) if name == event]
 
     def deploy():
-        command = [sys.executable, "-c", WORKER, location]
+        command = [sys.executable, "-c", WORKER, location, *[clock] * is_stepped]
         process = stack.enter_context(subprocess.Popen(command, stdout=events, env=servers.child_environment()))
         stack.callback(process.kill)
         until(lambda: process.pid in noted("ready"))
         workers[str(process.pid)] = process
 
-    def next_run():
-        count = len(noted("start"))
-        until(lambda: len(noted("start")) > count)
-        return store.periodic("job", PERIOD_S).last_run()
+    def advance(count):
+        """To the middle of a later period."""
+        periods.append(periods[-1] + count)
+        os.utime(clock, (0, START + (periods[-1] + 0.5) * PERIOD_S))
 
+    def until_started():
+        job, due_at = store.periodic("job", PERIOD_S), clock.stat().st_mtime - PERIOD_S if is_stepped else time.time()
+        return until(lambda: (run := job.last_run()) and run.due_at.timestamp() > due_at and run)
+
+    def next_run():
+        if is_stepped:
+            until_started()
+            advance(random.choice((1, 1, 1, 3)))
+        return until_started()
+
+    periods, clock = [0], tmp_path / "clock"
+    clock.touch()
+    os.utime(clock, (0, START))
     seed = os.environ.get("TRIMARAN_FAULT_SEED") or str(Random().randrange(1000))
     sys.stdout.write(f"TRIMARAN_FAULT_SEED={seed}\n")
     random, workers, harmed = Random(seed), {}, Counter()
@@ -76,6 +93,7 @@ def test_workers_under_faults_start_each_period_at_most_once(tmp_path, kind):
                 deploy()
             label = next_run().label
             label = label if label in workers and random.random() < 0.6 else random.choice(list(workers))
+            advance(1)  # the workers now race with the fault
             workers[label].send_signal(fault)
             harmed[label] += fault != signal.SIGTERM
             if fault == signal.SIGSTOP:
@@ -83,6 +101,7 @@ def test_workers_under_faults_start_each_period_at_most_once(tmp_path, kind):
                 workers[label].send_signal(signal.SIGCONT)
             else:
                 workers.pop(label).wait(DEADLINE_S)
+        until_started()
         for process in workers.values():
             process.terminate()
             assert process.wait(DEADLINE_S) == 0
@@ -92,7 +111,6 @@ def test_workers_under_faults_start_each_period_at_most_once(tmp_path, kind):
     started, ended = noted("start"), noted("end")
     assert sorted(started) == [run.token for run in runs if run.token in started], "each start is stored, and unique"
     assert Counter(run.label for run in runs if not (run.ended_at and run.token in ended)) <= harmed
-    for earlier, later in pairwise(runs):
-        periods = (later.due_at - earlier.due_at) / PERIOD_S
-        assert periods == pytest.approx(max(1, round(periods)), abs=0.01)
-        assert (earlier.ended_at or 0) <= later.started_at
+    assert all((earlier.ended_at or 0) <= later.started_at for earlier, later in pairwise(runs))
+    found = [(run.due_at - runs[0].due_at) / PERIOD_S for run in runs]
+    assert found == pytest.approx(periods if is_stepped else sorted({*map(round, found)}), abs=0.01)

@@ -64,7 +64,7 @@ class BlockingLock(GivingManager[BlockingMutex], Adapter[Lock]):
         self.binding.inner._uses.add(self._use(block))
 
     def _take_kept(self) -> EnteredBlock[Any]:
-        block: EnteredBlock[Any] = self.binding.inner._uses.pop(threading.current_thread())
+        block: EnteredBlock[Any] = self.binding.inner._uses.pop(threading.current_thread(), sys._getframe(2))
         return block
 
     def _use(self, block: EnteredBlock[Any]) -> Use[Any]:

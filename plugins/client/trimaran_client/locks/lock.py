@@ -70,7 +70,7 @@ class Lock:
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        await self._uses.pop(anyio.get_current_task().coro).__aexit__(kind, error, trace)
+        await self._uses.pop(anyio.get_current_task().coro, sys._getframe(1)).__aexit__(kind, error, trace)
 
     def __call__(self, function: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, Coroutine[Any, Any, T]]:
         """Hold the lock during each call of `function`."""

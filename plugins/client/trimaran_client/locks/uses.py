@@ -61,11 +61,12 @@ class Uses(Generic[B]):
         self._open[key := object()] = use
         _ENTERED.set((*(each for each in _ENTERED.get() if each[0]._get(each[1])), (self, key)))
 
-    def pop(self, holder: object) -> B:
-        """The holder's own block; otherwise the oldest, so that a lock is never released too early."""
+    def pop(self, holder: object, frame: FrameType) -> B:
+        """The block of that `with` statement, or the holder's; otherwise the oldest, so that a lock is never released early."""
         entered = [key for uses, key in reversed(_ENTERED.get()) if uses is self]
         found = {key: use for key in list(self._open) if (use := self._get(key))}
-        own = [key for key in entered if key in found and found[key].holder is holder]
+        own = [key for key in reversed(found) if found[key].frame is frame]
+        own += [key for key in entered if key in found and found[key].holder is holder]
         for key in own + sorted(found, key=lambda key: found[key].process.is_ancestor):
             if use := self._open.pop(key, None):
                 return use.block

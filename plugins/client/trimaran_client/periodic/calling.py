@@ -10,6 +10,7 @@ from contextlib import contextmanager
 from datetime import datetime
 from itertools import pairwise
 from traceback import walk_tb
+from types import FrameType
 
 import anyio
 import anyio.to_thread
@@ -109,18 +110,14 @@ def _ending_only_the_run(kind: type[BaseException]) -> Iterator[None]:
 def _is_from_signal_handler(error: BaseException) -> bool:
     """A signal handler can interrupt a run on the main thread, but its `sys.exit` is meant for the program."""
     frames = [frame for frame, _ in walk_tb(error.__traceback__)]
-    handlers = {getattr(signal.getsignal(each), "__code__", None) for each in signal.valid_signals()}
-    if any(frame.f_code in handlers for frame in frames[1:]):
-        return True
-    # It may be wrapped, or no longer installed. But its last argument is the frame that it has interrupted.
-    return any(
-        any(
-            each is interrupted
-            for value in frame.f_locals.values()
-            for each in (value if type(value) is tuple else [value])
-        )
-        for interrupted, frame in pairwise(frames)
-    )
+    return any(_is_handler(frame, caller) for caller, frame in pairwise(frames))
+
+
+def _is_handler(frame: FrameType, caller: FrameType) -> bool:
+    """A handler may be wrapped or uninstall itself, or it may delete its arguments, which include the interrupted frame."""
+    installed = {getattr(signal.getsignal(each), "__code__", None) for each in signal.valid_signals()}
+    values = [each for value in frame.f_locals.values() for each in (value if type(value) is tuple else [value])]
+    return frame.f_code in installed or any(each is caller for each in values)
 
 
 async def _until_lost(claim: Claim, call: Awaitable[object]) -> None:

@@ -31,13 +31,13 @@ from trimaran_client.locks.waiting import until_deleted
 from trimaran_client.log_relay import LOG
 from trimaran_client.outage import RETRY_S, is_closed, is_outage, until_known
 from trimaran_client.periodic.calling import JobFunction
-from trimaran_client.periodic.record import SUFFIX, Record, utc
+from trimaran_client.periodic.record import NEVER, SUFFIX, Record, utc
 from trimaran_client.periodic.schedule import RESOLUTION_S, Schedule
-from trimaran_client.queues.job_keys import CLOCK_POLL_S
 from trimaran_client.requests import Compare, Get, Key, Put, fresh
 from trimaran_client.system import SYSTEM
-from trimaran_client.tasks import spawn
+from trimaran_client.tasks import Stage, spawn
 from trimaran_client.values import KeyValue, RangePage
+from trimaran_client.wall_clock import CLOCK_POLL_S
 from trimaran_client.workers import CURRENT_WORKER
 
 T = TypeVar("T")
@@ -74,9 +74,11 @@ class Worker:
         self._whole, self._idle = anyio.CancelScope(), anyio.CancelScope()
         self._running: Claim | None = None
         self._is_stopping = False
+        #: When it started the last run of a finite schedule. If its clock is ahead, other workers continue the schedule.
+        self._finished_at = NEVER
         self._logged = ""
         self.ended = anyio.Event()
-        spawn(self._work, Context(), self.interrupt)
+        spawn(self._work, Context(), self.interrupt, stage=Stage.FIRST)
 
     def request_stop(self) -> None:
         self._is_stopping = True
@@ -139,6 +141,8 @@ class Worker:
             elif (wait_s := schedule.due_at(record, now) - now) > 0:
                 self._logged = ""
                 await anyio.sleep(min(wait_s + RESOLUTION_S, CLOCK_POLL_S))
+            elif now >= self._finished_at:
+                await anyio.sleep(CLOCK_POLL_S)
             else:
                 return stored
 
@@ -152,7 +156,7 @@ class Worker:
             claim = entered.claim
             started = job.schedule.started(record, now, label.decode(), claim.fencing_token)
             if await self._replace(claim, stored.value, started, claim.held):
-                self._running = claim
+                self._running, self._finished_at = claim, now if started.next_at >= NEVER else NEVER
                 try:
                     await self._run(claim, started)
                 finally:

@@ -19,16 +19,11 @@ from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from trimaran_client.values import KeyValue
+from trimaran_client.wall_clock import CLOCK_SKEW_S, DELAY_S_MAX
 
 _FIRST_DELAY_S: Final = 1.0
 #: A first delay that the program has chosen grows to this multiple, unless it also sets a limit.
 _GROWTH_MAX: Final = 64
-#: About 31 years. A larger number is probably a Unix time.
-DELAY_S_MAX: Final = 10**9
-#: The difference between consumers' clocks that does not count as an error.
-CLOCK_SKEW_S: Final = 5.0
-#: A wait for a time of day reads the clock this often, because it may be set, or the machine suspended.
-CLOCK_POLL_S: Final = 10.0
 
 
 @dataclass(frozen=True, slots=True)

@@ -29,12 +29,13 @@ from trimaran_client.locks.deadline import responding_within
 from trimaran_client.locks.session import BaseSession, SessionClient
 from trimaran_client.outage import is_outage, retry_during_outage
 from trimaran_client.queues.job import Job, claim_job, uncount_attempt
-from trimaran_client.queues.job_keys import CLOCK_POLL_S, CLOCK_SKEW_S, QueueKeys, RetryPolicy, Waiting
+from trimaran_client.queues.job_keys import QueueKeys, RetryPolicy, Waiting
 from trimaran_client.queues.queue import QueueEmpty
 from trimaran_client.requests import Delete, Get, Key, KeyLike, Put, encode_key, prefix_bounds
 from trimaran_client.system import SYSTEM
 from trimaran_client.timeouts import CLEAN_UP_S, GRACE_S, left_s, one_call, shared_deadline
 from trimaran_client.values import EventKind, RangePage, WatchCompacted
+from trimaran_client.wall_clock import CLOCK_POLL_S, CLOCK_SKEW_S
 from trimaran_client.watching import outlasting
 
 #: How long a dead consumer keeps its job.

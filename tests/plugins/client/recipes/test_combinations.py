@@ -75,6 +75,27 @@ async def test_recipes_are_shared_between_a_voter_and_an_embedded_learner(tmp_pa
         await check_recipes(cluster.clients["m1"], cluster.clients["m2"])
 
 
+@under_trio
+async def test_member_that_is_catching_up_neither_repeats_a_period_nor_misses_a_holder(tmp_path):
+    runs = []
+    async with open_cluster(3, tmp_path, snapshot_count=10, snapshot_catchup_entries=2) as cluster:
+        await cluster.until(lambda: cluster.leader)
+        name, *others = sorted(cluster.nodes, key=lambda each: cluster.nodes[each] is cluster.leader)
+        behind, leader = cluster.clients[name], cluster.clients[others[-1]]
+        cluster.net.isolate(name, others)
+        jobs = [client.periodic("daily", 86400, runs.append) for client in (behind, leader)]
+        await cluster.until(lambda: runs)
+        async with leader.lock("lock", label="leader"):
+            for _ in range(40):
+                await leader.put("k", b"")
+            cluster.net.heal()
+            assert (await behind.lock("lock").holder()).label == "leader"
+        await check_recipes(behind, leader)
+        for job in jobs:
+            await job.stop()
+    assert len(runs) == 1
+
+
 @pytest.mark.long
 @under_trio
 async def test_recipes_are_shared_between_members_over_postgresql():

@@ -8,6 +8,7 @@ from unittest.mock import AsyncMock
 import anyio
 import pytest
 
+import trimaran
 from tests.plugins.client.recipes.several import clients, keys
 from trimaran import Put, errors
 from trimaran.recipes import DeadLetter, JobLost, QueueEmpty, WorkQueue
@@ -304,3 +305,19 @@ async def test_many_delayed_jobs_hide_no_retry_from_a_wrong_clock(end, clock):
         clock.now -= 1e6
         await client.txn(success=[queue.enqueue_op(b"", delay_s=3600) for _ in range(100)])
         assert (await consume(queue)).attempt == 2
+
+
+async def test_full_store_refuses_a_delayed_job_and_keeps_those_that_become_due(clock, anyio_backend_name):
+    open_node = trimaran.open_node if anyio_backend_name == "trio" else trimaran.open_node_asyncio
+    async with open_node(storage="memory", quota_backend_bytes=100_000, auto_disarm_nospace=False) as node:
+        queue = node.work_queue("q")
+        await queue.enqueue(b"good", delay_s=60)
+        with pytest.raises(errors.NoSpace):
+            await queue.enqueue(bytes(200_000), delay_s=60)
+        while not (alarms := await node.maintenance.alarms()):
+            await anyio.sleep(0.01)
+        clock.now += 60
+        with pytest.raises(errors.NoSpace):
+            await consume(queue)
+        await node.maintenance.disarm(alarms[0])
+        assert ((await consume(queue)).attempt, await queue.count()) == (1, 0)

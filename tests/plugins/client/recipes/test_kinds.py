@@ -1,6 +1,7 @@
 """A recipe refuses the wrong kind of client when it is called."""
 
 import inspect
+import pickle
 
 import pytest
 
@@ -42,3 +43,9 @@ def test_blocking_client_returns_blocking_queues(node):
         job.release()
     [letter] = node.work_queue("work").dead_letters()
     assert node.queue("plain").dequeue() + node.priority_queue("ranked").dequeue() + letter.value == b"123"
+
+
+@pytest.mark.parametrize("function", [recipes.stm, recipes.copy, recipes.save_snapshot])
+def test_checked_function_is_still_a_coroutine_function(function):
+    assert inspect.iscoroutinefunction(function)
+    assert pickle.loads(pickle.dumps(function)) is function

@@ -113,6 +113,19 @@ def test_holder_that_has_lost_the_lock_does_not_release_the_next(node):
     assert lock.holder().fencing_token == following.fencing_token
 
 
+def test_block_that_another_thread_exits_releases_its_own_lock(node):
+    def dependency():
+        with lock as held:
+            yield held
+
+    lock, stuck, following = node.lock("lock"), dependency(), dependency()
+    node.lease_revoke(in_thread(stuck.__next__).result(SOON_S).session.lease_id)
+    in_thread(following.__next__).result(SOON_S)
+    following.close()
+    assert lock.holder() is None
+    stuck.close()
+
+
 async def test_holder_and_waiters_have_labels(end):
     async with client_of(end) as client, client.session() as session, anyio.create_task_group() as tasks:
         lock = client.lock("lock")

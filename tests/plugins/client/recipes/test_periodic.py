@@ -238,6 +238,75 @@ def test_clock_beyond_the_end_of_a_schedule_does_not_end_the_job():
     assert schedule.noted(record._replace(noticed_at=START + YEAR), START) == record
 
 
+async def test_worker_whose_clock_is_past_the_end_of_a_schedule_runs_it_only_once(end, clock):
+    def in_2030(after):
+        return hourly(after) if after.year == 2030 else None
+
+    runs, clock.now = [], START + 2 * YEAR
+    async with client_of(end) as client:
+        client.periodic("job", in_2030, runs.append)
+        for hours in range(3):  # as a worker with the right time records its runs
+            await client.put("job.periodic", Schedule(in_2030).first(START + hours * HOUR).encode())
+            await clock.set(2 * YEAR / HOUR + hours)
+        await clock.set(3)  # corrected
+    assert minutes(runs) == [50, 170]
+
+
+async def test_cancelled_stop_lets_the_run_finish_and_starts_no_other(end, clock):
+    async def work(run):
+        runs.append(run)
+        await finish.wait()
+
+    runs, finish = [], anyio.Event()
+    async with client_of(end) as client:
+        job = client.periodic("job", HOUR, work)
+        await soon(lambda: runs)
+        with anyio.move_on_after(0) as scope:
+            await job.stop()
+        assert (scope.cancelled_caught, runs[0].lost) == (True, False)
+        clock.now += HOUR
+        finish.set()
+        await soon(lambda: all(each.ended.is_set() for each in job._workers.values()))
+        assert (len(runs), (await job.last_run()).state) == (1, "succeeded")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("library", ["trio", "asyncio"])
+def test_loop_that_ends_with_the_client_open_renews_the_lock_of_a_thread(trimaran_url, tmp_path, library):
+    def work(run):
+        runs.append(run)
+        until(lambda: run.lost)
+        other.put(f"{name}.timer", b"", lease=other.lease_grant(3).id)
+        until(lambda: not other.get(f"{name}.timer"))
+        states.append(job.last_run().state)
+
+    async def main():
+        (await trimaran.connect(trimaran_url)).periodic(name, HOUR, work, ttl_s=2)
+        await soon(lambda: runs)
+
+    runs, states, name = [], [], str(tmp_path)
+    with trimaran.connect_blocking(trimaran_url) as other:
+        job = other.periodic(name, HOUR)
+        with pytest.warns(ResourceWarning, match="not closed"):
+            anyio.run(main, backend=library)
+        assert [*states, job.last_run().state] == ["running", "succeeded"]
+
+
+def test_client_that_lives_for_a_moment_finishes_the_run_or_leaves_the_period(trimaran_url, tmp_path, clock):
+    runs, name = [], str(tmp_path)
+    with trimaran.connect_blocking(trimaran_url) as other:
+        for calls in range(12):
+            with trimaran.connect_blocking(trimaran_url) as client:
+                client.periodic(name, HOUR, runs.append)
+                for _ in range(calls):
+                    client.get(name)
+            job = other.periodic(name, HOUR, runs.append)
+            until(lambda calls=calls: len(runs) > calls)
+            job.stop()
+            clock.now += HOUR
+    assert minutes(runs) == [60 * hours for hours in range(12)]
+
+
 @pytest.mark.parametrize("value", [b"", b"[]", b'{"since": 1e99, "next_at": 0, "last": null, "noticed_at": null}'])
 async def test_damaged_record_stops_the_job_until_it_is_deleted(clock, caplog, trimaran_url, tmp_path, value):
     runs = []

@@ -15,6 +15,7 @@ from trimaran_testing.sim.plan_types import Kept, RunSettings
 from trimaran_testing.sim.programs.known_faults import FOUND_BY_PROGRAMS
 from trimaran_testing.sim.programs.plan import RECORDED_ROLES, REMOTE, are_patient, habits_of
 from trimaran_testing.sim.programs.workloads import WORKLOADS
+from trimaran_testing.sim.programs.workloads.periodic import WORKER_FAULTS
 from trimaran_testing.sim.run import run
 from trimaran_testing.sim.world import World
 
@@ -84,6 +85,21 @@ def test_every_role_does_its_work():
             assert [call for role in roles for call in WORK[role] if not report.calls.get((call, "ok"))] == []
             if not (untested := untested - roles):
                 break
+
+
+@pytest.mark.long
+@pytest.mark.source
+def test_killed_or_paused_worker_delays_a_periodic_job_only_until_its_lock_ends():
+    def run_with_worker_faults(plan):
+        kept = frozenset(fault.number for fault in plan.faults if fault.kind in WORKER_FAULTS)
+        return run(plan.seed, plan.settings, kept=Kept(faults=kept)).violation
+
+    drawn = (make_plan(seed, replace(SETTINGS, members=1, seconds=60)) for seed in count())
+    plans = list(islice((plan for plan in drawn if all(hits(plan, kind, "periodic job") for kind in WORKER_FAULTS)), 6))
+    assert list(filter(None, map(run_with_worker_faults, plans))) == []
+    target = "trimaran_client.periodic.worker:Worker._try_to_run"
+    with mutated(Mutation("the lock outlasts its TTL", target, "job.ttl_s", "4 * job.ttl_s")):
+        assert any(str(violation).startswith("no period skipped") for violation in map(run_with_worker_faults, plans))
 
 
 #: By name: the plans that can show the fault, and its violation.
@@ -367,7 +383,7 @@ ASYNCIO_BUGS = [
                 "detached calls are listed",
                 "trimaran_client.asyncio_tasks:spawn_unlisted_task",
                 "asyncio._unregister_task(task)",
-                "asyncio._unregister_task(task); stops_last or loop.call_soon(asyncio._register_task, task)",
+                "asyncio._unregister_task(task); stage is stage.LAST or loop.call_soon(asyncio._register_task, task)",
             )
         ],
         lambda plan: races_in_a_queue(plan) and habits_of(plan).cancels_all and not has(plan, "periodic job"),
