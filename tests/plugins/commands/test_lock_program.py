@@ -202,6 +202,13 @@ def test_timeout_has_its_own_exit_code(store, name):
         assert ended(command) == (0, "ran\n", "")
 
 
+@pytest.mark.parametrize("time", ["120", "2m", "119.5s"])
+def test_ttl_and_timeout_take_seconds_or_a_duration(store, name, time):
+    with process(store, "lock", name, "--ttl", time, "--timeout", time) as command:
+        [key] = lines(command, 1)
+        assert store.client.lease_time_to_live(store.client.get(key).lease).granted_ttl_s == 120
+
+
 def test_label_is_stored_but_not_printed(store, name):
     with process(store, "lock", name, "--label", "nightly backup") as command:
         key, value = lines(command, 2)
@@ -288,3 +295,24 @@ def test_calling_script_gets_ctrl_c_even_if_the_program_handles_it(terminal):
     program = """sh -c 'trap "exit 3" INT; echo ready$?; while :; do sleep 0.1; done'"""
     terminal(f"""sh -c 'trap "a=got" INT; "$@"; echo $a$?' - $LOCK {program}\n""", "ready0")
     terminal("\x03", "got3")
+
+
+@pytest.mark.parametrize(
+    ("first", "then", "typed", "expected"),
+    [
+        ("pass", "pass", "\x03", "<int:3>"),
+        ("pass", "pass", "\x1c", "<quit:3>"),
+        ("os.setpgid(0, 0)", "pass", "\x03", "<int:3>"),
+        ("pass", "os.kill(os.getppid(), signal.SIGINT)", "", "<:3>"),
+        ("pass", "signal.raise_signal(signal.SIGINT)", "", "<:3>"),
+    ],
+    ids=["ctrl-c", "ctrl-backslash", "own-group", "forwarded", "raised"],
+)
+def test_calling_script_gets_only_typed_signals_that_are_handled_after_a_prompt(terminal, first, then, typed, expected):
+    script = f"{first}; both = [signal.SIGINT, signal.SIGQUIT]; signal.pthread_sigmask(signal.SIG_BLOCK, both)\n"
+    script += f"tty = open('/dev/tty'); print(tty.readline().upper()); {then}\n"
+    script += "signal.sigwait(both); print('handled'.upper()); tty.readline(); exit(3)"
+    caller = """sh -c 'trap a=int INT; trap a=quit QUIT; "$@"; echo "<$a:$?>"' -"""
+    terminal(f"{caller} $LOCK {shlex.join(python(script))}\none\n", "ONE")
+    terminal(typed, "HANDLED")
+    terminal("two\n", expected)

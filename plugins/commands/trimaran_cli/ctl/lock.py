@@ -5,10 +5,12 @@ Source: etcd etcdctl/ctlv3/command/lock_command.go.
 
 from __future__ import annotations
 
+import math
 import os
 import signal
 from collections.abc import Sequence
 from contextlib import ExitStack
+from typing import Any
 
 import click
 
@@ -19,24 +21,35 @@ from trimaran_cli.ctl.holding import show_key
 from trimaran_cli.ctl.lock_program import ending_signals, run_program
 from trimaran_cli.ctl.session import run, until_signal
 from trimaran_cli.ctl.values import Int64
-from trimaran_cli.values import Duration
+from trimaran_cli.values import Seconds
 from trimaran_client.client import Session
 from trimaran_client.locks.mutex import Mutex
 from trimaran_client.remote.connecting import RemoteClient
 
 
+class _Ttl(Int64):
+    """An integer, as in etcdctl, or a duration, which is rounded up to seconds."""
+
+    name = "seconds"
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> int:
+        if not str(value).lstrip("+-").isdigit():
+            value = str(math.ceil(min(Seconds().convert(value, param, ctx), 2**63)))
+        return super().convert(value, param, ctx)
+
+
 @command("lock", words="NAME [PROGRAM ARGUMENTS...]", runs_program=True)
 @click.option(
     "--ttl",
-    type=Int64(),
+    type=_Ttl(),
     default=10,
     show_default=True,
-    help="Seconds after which the lock is released if its holder dies.",
+    help="If its holder dies, the lock is released after this time, such as 30 or 2m.",
 )
 @click.option(
     "--timeout",
-    type=Duration(),
-    help="Exit with code 75 if the lock is still taken after this time, such as 30s. 0 tries once.",
+    type=Seconds(),
+    help="Exit with code 75 if the lock is still taken after this time, such as 30 or 2m. 0 tries once.",
 )
 @click.option("--label", help="How others see this holder. The default is HOST:PID.")
 def lock(

@@ -1,7 +1,9 @@
 """A program in a process group of its own, which shares the command's terminal. Knows nothing of locks.
 
 Only one group can use a terminal at a time. It goes to the group that tries to use it, so that both a password prompt and
-a pager in a pipeline work.
+a pager in a pipeline work. While the program has it, the calling script misses Ctrl-C, so a sentinel process in the
+program's group records that. It is passed on only when the program exits: if the script died earlier, its shell would
+take the terminal from a program that still needs it.
 """
 
 from __future__ import annotations
@@ -9,11 +11,14 @@ from __future__ import annotations
 import os
 import signal
 import subprocess
-from collections.abc import Mapping, Sequence
-from contextlib import ExitStack, suppress
+import sys
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager, suppress
 
 NEEDS_TERMINAL = (signal.SIGTTIN, signal.SIGTTOU)
 _ENDING = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT)
+#: Runs with every signal blocked. When its input ends, it writes the numbers of those that were sent to it.
+_SENTINEL = "import os, signal; os.read(0, 1); os.write(1, bytes(signal.sigpending()))"
 
 
 class Job:
@@ -22,6 +27,7 @@ class Job:
     def __init__(self, stack: ExitStack) -> None:
         self._stack = stack
         self._received: set[int] = set()
+        self._sentinel: subprocess.Popen[bytes] | None = None
         # Another process founds the group: its ID is then known before the program runs, which can still call setsid.
         self._founder = stack.enter_context(
             subprocess.Popen(["/bin/sh", "-c", "read _"], stdin=subprocess.PIPE, process_group=0)
@@ -81,12 +87,43 @@ class Job:
                 self._stopped(os.WSTOPSIG(status))
             elif pid:
                 self._process.returncode = os.waitstatus_to_exitcode(status)
-                is_ctrl_c = self._process.returncode == -signal.SIGINT and signal.SIGINT not in self._received
-                if is_ctrl_c and self._take_terminal():
-                    os.killpg(os.getpgrp(), signal.SIGINT)
+                self._interrupt_caller()
         return self._process.returncode
 
+    def _interrupt_caller(self) -> None:
+        typed = self._end_sentinel() & {signal.SIGINT, signal.SIGQUIT}
+        if self._process.returncode == -signal.SIGINT and signal.SIGINT not in self._received and self._take_terminal():
+            typed.add(signal.SIGINT)  # in raw mode, a program reads Ctrl-C and signals only itself
+        for number in typed - self._received:
+            self._received.add(number)
+            self._take_terminal()
+            handler = signal.signal(number, signal.SIG_IGN)  # or the program's children would get it twice
+            os.killpg(os.getpgrp(), number)
+            signal.signal(number, handler)
+
+    def _start_sentinel(self) -> None:
+        with suppress(OSError), _blocked(signal.valid_signals()):  # the program can run without one
+            self._sentinel = self._stack.enter_context(
+                subprocess.Popen(  # noqa: S603  # our own script
+                    [sys.executable, "-I", "-S", "-c", _SENTINEL],
+                    stdin=subprocess.PIPE,
+                    stdout=subprocess.PIPE,
+                    stderr=subprocess.DEVNULL,
+                    process_group=os.getpgid(self._process.pid),
+                )
+            )
+            self._stack.callback(self._sentinel.kill)
+
+    def _end_sentinel(self) -> set[int]:
+        """The signals that the program's group has received since it first used the terminal."""
+        if self._sentinel is None:
+            return set()
+        self._sentinel.send_signal(signal.SIGCONT)  # it cannot block SIGSTOP
+        return set(self._sentinel.communicate()[0])
+
     def _stopped(self, number: int) -> None:
+        if number in NEEDS_TERMINAL and self._sentinel is None:
+            self._start_sentinel()
         if number in NEEDS_TERMINAL and _move_terminal([os.getpgrp(), *self.groups], os.getpgid(self._process.pid)):
             self.send(signal.SIGCONT)
         elif number in NEEDS_TERMINAL or self._take_terminal():
@@ -107,10 +144,16 @@ def _move_terminal(owners: Sequence[int], group: int) -> bool:
     """Put `group` in the foreground, if there is a terminal and one of `owners` has it."""
     with suppress(OSError), open(os.ctermid(), "rb", buffering=0) as terminal:
         if os.tcgetpgrp(terminal.fileno()) in owners:
-            mask = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTTOU])
-            try:
+            with _blocked([signal.SIGTTOU]):
                 os.tcsetpgrp(terminal.fileno(), group)
-            finally:
-                signal.pthread_sigmask(signal.SIG_SETMASK, mask)
             return True
     return False
+
+
+@contextmanager
+def _blocked(numbers: Iterable[int]) -> Iterator[None]:
+    mask = signal.pthread_sigmask(signal.SIG_BLOCK, numbers)
+    try:
+        yield
+    finally:
+        signal.pthread_sigmask(signal.SIG_SETMASK, mask)
