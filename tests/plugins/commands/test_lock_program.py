@@ -272,6 +272,13 @@ def test_background_command_stops_when_its_program_reads_the_terminal(terminal):
     terminal("\x04", "prompt>")
 
 
+@pytest.mark.parametrize(("trap", "expected"), [("-", "terminated"), ('""', "killed")])
+def test_orphaned_command_ends_a_program_that_reads_the_terminal(terminal, tmp_path, trap, expected):
+    os.mkfifo(fifo := tmp_path / "fifo")
+    program = f"sh -c 'trap {trap} TERM; read a <{fifo}; read a </dev/tty'"
+    terminal(f"($LOCK {program} &); echo >{fifo}\n", f"Error: signal: {expected}")
+
+
 def test_pager_gets_the_terminal_after_the_programs_prompt(terminal):
     terminal(
         "$LOCK sh -c 'read a </dev/tty; echo $a; exec sleep 600' | sh -c 'read a; read b </dev/tty; echo $a$b'\none\ntwo\n",

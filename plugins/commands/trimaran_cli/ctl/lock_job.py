@@ -8,10 +8,12 @@ take the terminal from a program that still needs it.
 
 from __future__ import annotations
 
+import errno
 import os
 import signal
 import subprocess
 import sys
+import termios
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 
@@ -122,12 +124,18 @@ class Job:
         return set(self._sentinel.communicate()[0])
 
     def _stopped(self, number: int) -> None:
-        if number in NEEDS_TERMINAL and self._sentinel is None:
-            self._start_sentinel()
-        if number in NEEDS_TERMINAL and _move_terminal([os.getpgrp(), *self.groups], os.getpgid(self._process.pid)):
-            self.send(signal.SIGCONT)
-        elif number in NEEDS_TERMINAL or self._take_terminal():
+        if number in NEEDS_TERMINAL:
+            self._give_terminal()
+        elif self._take_terminal():
             self._suspend(-os.getpgrp())
+
+    def _give_terminal(self) -> None:
+        if self._sentinel is None:
+            self._start_sentinel()
+        if _move_terminal([os.getpgrp(), *self.groups], os.getpgid(self._process.pid)) or _wait_for_terminal():
+            self.send(signal.SIGCONT)
+        else:  # it would hold the lock forever
+            self.forward(signal.SIGKILL if signal.SIGTERM in self._received else signal.SIGTERM)
 
     def _suspend(self, pid: int) -> None:
         """Returns when the command is continued."""
@@ -148,6 +156,19 @@ def _move_terminal(owners: Sequence[int], group: int) -> bool:
                 os.tcsetpgrp(terminal.fileno(), group)
             return True
     return False
+
+
+def _wait_for_terminal() -> bool:
+    """Suspend the command's group while it is in the background. False if it is orphaned: no shell can continue it."""
+    handler = signal.signal(signal.SIGTTOU, signal.SIG_DFL)
+    try:
+        with open(os.ctermid(), "rb", buffering=0) as terminal:
+            termios.tcdrain(terminal)
+    except (OSError, termios.error) as error:
+        return bool(error.args[0] != errno.EIO)
+    finally:
+        signal.signal(signal.SIGTTOU, handler)
+    return True
 
 
 @contextmanager
