@@ -30,7 +30,7 @@ asyncio_tasks.py       background tasks under asyncio
 system_tasks.py        background tasks under trio
 tasks.py               the background tasks of an object
 timeouts.py            the deadline of a call
-workers.py             stops periodic jobs before their client closes
+workers.py             stops periodic jobs and spare leases before their client closes
 detached.py            interrupted calls, and clean-ups
 threads/               runs a client in a thread of its own
 

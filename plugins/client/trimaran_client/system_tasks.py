@@ -56,8 +56,9 @@ class _RunTasks:
 
     def _count(self, change: int) -> None:
         self._stopping_first += change
-        for scope in self._scopes:
-            scope.shield = self._stopping_first > 0
+        if self._stopping_first <= 1:
+            for scope in self._scopes:
+                scope.shield = self._stopping_first > 0
 
 
 async def _call_when_cancelled(function: Callable[[], object]) -> None:

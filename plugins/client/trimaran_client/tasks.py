@@ -32,7 +32,7 @@ class Starter(Protocol):
 class Stage(IntEnum):
     """The order in which tasks stop if their loop ends before the client is closed."""
 
-    #: It runs a function of the program, which needs a working client.
+    #: It needs a working client to stop (workers.py).
     FIRST = 0
     ORDINARY = 1
     #: Other tasks depend on it, as on a connection.

@@ -1,4 +1,4 @@
-"""The tasks that run the program's own functions (periodic/worker.py). A client stops them before it closes."""
+"""The tasks that need a working client to stop: periodic/worker.py and locks/spare_leases.py."""
 
 from __future__ import annotations
 

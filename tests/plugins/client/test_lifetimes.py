@@ -18,6 +18,7 @@ from trimaran import recipes
 from trimaran.api import messages as pb
 from trimaran_client import JSON, NotOpen
 from trimaran_client.locks.mutex import OwnSessionMutex
+from trimaran_client.locks.spare_leases import ReusableLease
 from trimaran_client.tasks import Tasks
 
 pytestmark = pytest.mark.anyio
@@ -41,6 +42,7 @@ OBJECTS = {
     "TypedWatch": (lambda c, s, k: c.typed(JSON).watch(k), anext),
     "Live": (lambda c, s, k: c.typed(JSON).live(k), attribute("value"), aiter),
     "HeldLease": (lambda c, s, k: c.lease(60), check),
+    "ReusableLease": (lambda c, s, k: ReusableLease(c.backend, 60), check),
     "Snapshot": (lambda c, s, k: c.maintenance.snapshot(), anext),
     "Responses": (stream, anext),
     "History": (lambda c, s, k: c.history(k), anext),

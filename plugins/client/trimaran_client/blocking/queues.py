@@ -78,8 +78,12 @@ class BlockingWorkQueue(Adapter[WorkQueue]):
             attempts_max=attempts_max,
         )
         self.binding = client.binding.view(make)
+        self._client = client
 
-    enqueue = blocking(WorkQueue.enqueue)
+    def enqueue(self, value: bytes, *, delay_s: float | timedelta = 0) -> str:
+        """Add a job that is available after `delay_s`; returns its ID. If the call fails, it may have been added."""
+        return self._client.run(self.inner._enqueue_with, value, delay_s)
+
     enqueue_op = on_thread(WorkQueue.enqueue_op)
     count = blocking(WorkQueue.count)
     take = entering(WorkQueue.take, BlockingJob)

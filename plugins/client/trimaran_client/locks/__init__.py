@@ -1,15 +1,16 @@
 """Sessions, and what they hold: locks, permits and leaderships.
 
-cancelling.py  cancels a block of an asyncio task once
-loss.py        reports a loss, and cancels the blocks that depend on it
-deadline.py    the `timeout_s` of a wait for other clients
-waiting.py     waits until keys are deleted or put
-leftovers.py   deletes the keys that late requests create
-session.py     a renewed lease, with its claims
-claim.py       a key whose create revision is a place in a queue
-mutex.py       a session's locks
-uses.py        the open blocks of a reusable lock
-lock.py        `client.lock`
-semaphore.py   permits
-election.py    leaderships
+cancelling.py    cancels a block of an asyncio task once
+loss.py          reports a loss, and cancels the blocks that depend on it
+deadline.py      the `timeout_s` of a wait for other clients
+waiting.py       waits until keys are deleted or put
+leftovers.py     deletes the keys that late requests create
+spare_leases.py  passes a lease from one lock or job to the next
+session.py       a renewed lease, with its claims
+claim.py         a key whose create revision is a place in a queue
+mutex.py         a session's locks
+uses.py          the open blocks of a reusable lock
+lock.py          `client.lock`
+semaphore.py     permits
+election.py      leaderships
 """

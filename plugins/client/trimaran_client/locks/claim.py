@@ -18,7 +18,7 @@ from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from functools import partial
 from math import inf
-from typing import TypeVar
+from typing import Final, TypeVar
 
 import anyio
 import anyio.lowlevel
@@ -38,6 +38,9 @@ from trimaran_client.values import KeyValue, RangePage, TxnResult
 
 T = TypeVar("T")
 
+#: A claim that ends sooner needs no watch. The watch misses nothing, because it starts at the claim's revision.
+_UNWATCHED_S: Final = 0.01
+
 
 class Claim:
     """A place in a queue. `lost_error` is the error class for its loss, `what` its name in error messages."""
@@ -51,7 +54,7 @@ class Claim:
         self.left = False
         self._what = what
         self._backend = session.client.backend
-        self._generation, self._lease_id = self._backend.generation, session.lease_id
+        self._generation, self._lease_id = self._backend.generation, session._lease.id
         self.is_leaving = False
         self._loss = Loss(lost_error, self._expired)
         self._watching = anyio.CancelScope()
@@ -159,9 +162,11 @@ class Claim:
 
     async def _watch(self) -> None:
         with self._watching:
+            await anyio.sleep(_UNWATCHED_S)
             try:
                 kv = KeyValue(self.key, create_revision=self.create_revision)
-                was_deleted = await until_deleted(self.session.client, kv, self.create_revision)
+                is_current = self._generation == self._backend.generation
+                was_deleted = is_current and await until_deleted(self.session.client, kv, self.create_revision)
             except ApiError as error:
                 self.lose(f"its key can no longer be watched ({error})")
             else:  # a restored key may be behind that of an earlier holder again
@@ -222,10 +227,10 @@ async def enter(
 
     With `only_first`, the key is created only if there is no other key; otherwise the result is None.
     """
-    key = prefix + b"%x" % session.lease_id
+    key = prefix + b"%x" % session._lease.id
     first = first_of(prefix)
     compare = [(Key.prefix(prefix) if only_first else Key(key)).create_revision == 0]
-    request = Txn(tuple(compare), (Put(key, value, session.lease_id), first), (Get(key), first))
+    request = Txn(tuple(compare), (Put(key, value, session._lease.id), first), (Get(key), first))
 
     def claim(result: TxnResult) -> Entered | None:
         oldest, found = _only(result, 1), None if result else _only(result, 0)
@@ -250,7 +255,7 @@ async def enter_unique_and_read(
     while True:
         # A coarse clock returns the same time repeatedly.
         key = prefix + b"/%d" % (SYSTEM.unix_time_ns() + next(SYSTEM.serial_numbers))
-        request = Txn((Key(key).version == 0,), (Put(key, b"", session.lease_id), *reads), (Get(key),))
+        request = Txn((Key(key).version == 0,), (Put(key, b"", session._lease.id), *reads), (Get(key),))
         made = await _create(session, key, request, partial(_unique_claim, session, key, lost_error, what))
         if made is not None:
             return made
@@ -259,7 +264,7 @@ async def enter_unique_and_read(
 def _unique_claim(
     session: BaseSession, key: bytes, lost_error: type[ApiError], what: str, result: TxnResult
 ) -> tuple[Claim, TxnResult | None] | None:
-    revision = _own_revision(result, session.lease_id)
+    revision = _own_revision(result, session._lease.id)
     if not revision:
         return None  # another client created it in the same nanosecond
     return Claim(session, key, revision, lost_error, what), result or None
@@ -269,20 +274,20 @@ async def _create(session: BaseSession, key: bytes, request: Txn, claim: Callabl
     """`request` creates the key or else reads it, and `claim` takes the result. If this fails, no key remains."""
     await anyio.lowlevel.checkpoint_if_cancelled()
     session.check()
-    lease_id, made = session.lease_id, None
+    lease_id, made = session._lease.id, None
     session.reserve(key)
     try:
         with one_call(session.client.backend, f"creating {key.decode(errors='backslashreplace')}"):
             await session.leftovers.until_cleared(key)
             session.check()
             result = await _send(session, key, lease_id, request)
-        if session.lease_id != lease_id:  # another task has restarted the session, which revoked the lease
+        if session._lease.id != lease_id:  # another task has restarted the session, which revoked the lease
             raise LeaseNotFound
         made = claim(result)
     except SessionLost:
         raise
     except LeaseNotFound:
-        if lease_id == session.lease_id:
+        if lease_id == session._lease.id:
             session.lose()
         raise SessionLost(f"the session's lease {lease_id:x} no longer exists") from None
     finally:

@@ -39,7 +39,11 @@ class Leftovers:
         self._busy: dict[bytes, set[object]] = {}
         self._watched: dict[bytes, anyio.CancelScope] = {}
         self._changed = Notifier()
-        self._has_ended = False
+        self._has_ended = self._has_doubts = False
+
+    @property
+    def may_exist(self) -> bool:
+        return self._has_doubts or bool(self._busy)
 
     def notify(self) -> None:
         self._changed.send()
@@ -75,6 +79,7 @@ class Leftovers:
             try:
                 return await until_known(self._client.backend, delete, lambda _: not self._has_ended)
             except ApiError as error:
+                self._has_doubts = True
                 if not self._has_ended and not isinstance(error, Stopped):
                     _warn(key, error)
                 raise
@@ -89,6 +94,7 @@ class Leftovers:
 
     def expect(self, key: bytes, lease_id: int) -> None:
         """A request that creates the key may still be applied."""
+        self._has_doubts = True
         if key not in self._watched and not self._has_ended:
             self._watched[key] = anyio.CancelScope()
             self._tasks.start_soon(self._watch, key, lease_id)

@@ -11,6 +11,7 @@ Source: etcd client/v3/concurrency/mutex.go.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from datetime import timedelta
 from types import TracebackType
 
@@ -21,7 +22,7 @@ from trimaran_client.kinds import check_async
 from trimaran_client.lifetime import NotOpen
 from trimaran_client.locks.claim import Claim, Holder, enter
 from trimaran_client.locks.deadline import responding_within, waiting_for
-from trimaran_client.locks.session import TTL_S, BaseSession, SessionClient
+from trimaran_client.locks.session import TTL_S, BaseSession, SessionClient, SessionLost
 from trimaran_client.requests import KeyLike, encode_key
 from trimaran_client.system import SYSTEM
 
@@ -145,7 +146,7 @@ class Mutex(Holder):
 class OwnSessionMutex:
     """One use of a Lock (lock.py): a mutex with its own session, for one block.
 
-    Exiting the block releases the lock and revokes the session's lease. Raises the same errors as `Mutex.acquire`.
+    Exiting the block releases the lock and ends the session. Raises the same errors as `Mutex.acquire`.
     """
 
     def __init__(
@@ -157,21 +158,35 @@ class OwnSessionMutex:
         timeout_s: float | timedelta | None = None,
         label: str | None = None,
     ) -> None:
-        self._session = client.session(ttl_s=ttl_s)
-        self._mutex = Mutex(self._session, name, label=label)
+        self._new_mutex: Callable[[], Mutex] = lambda: Mutex(client.session(ttl_s=ttl_s), name, label=label)
+        self._mutex = self._new_mutex()
+        self._lease = self._mutex.session._borrow_lease()
         self._timeout_s = seconds(timeout_s)
 
     async def __aenter__(self) -> Mutex:
         with responding_within(self._timeout_s, f"{self._mutex._what} was not acquired"):
-            await self._session.__aenter__()
             try:
-                await self._mutex.acquire(timeout_s=self._timeout_s)
-            except BaseException as error:
-                await self._session.__aexit__(type(error), error, error.__traceback__)
-                raise
+                await self._acquire()
+            except SessionLost:
+                if not self._lease.is_reused:
+                    raise
+                self._mutex = self._new_mutex()  # the lease was revoked while it was idle
+                await self._acquire()
         return self._mutex
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        await self._session.close_after(self._mutex.__aexit__(kind, error, trace), error)
+        async def release() -> None:
+            await self._mutex.__aexit__(kind, error, trace)
+            self._mutex.session._offer_lease()
+
+        await self._mutex.session.close_after(release(), error)
+
+    async def _acquire(self) -> None:
+        session = await self._mutex.session.__aenter__()
+        try:
+            await self._mutex.acquire(timeout_s=self._timeout_s)
+        except BaseException as error:
+            await session.__aexit__(type(error), error, error.__traceback__)
+            raise

@@ -29,6 +29,7 @@ from trimaran_client.leasing import HeldLease, LeaseLost
 from trimaran_client.lifetime import Lifetime
 from trimaran_client.locks.leftovers import Leftovers
 from trimaran_client.locks.loss import Loss
+from trimaran_client.locks.spare_leases import ReusableLease
 from trimaran_client.outage import RETRY_S, retry_during_outage
 from trimaran_client.tasks import Tasks
 from trimaran_client.timeouts import shared_deadline
@@ -66,6 +67,8 @@ class BaseSession:
         self._claims: dict[bytes, Dependent | None] = {}
         self.leftovers = Leftovers(client, self._tasks, self._claims)
         self._restarting = anyio.Lock()
+        #: Whoever knows the lease's ID may attach keys, which must end with this session.
+        self._has_shown_lease = False
 
     async def __aenter__(self) -> Self:
         with self._lifetime.opening():
@@ -97,6 +100,7 @@ class BaseSession:
 
     @property
     def lease_id(self) -> int:
+        self._has_shown_lease = True
         return self._lease.id
 
     @property
@@ -180,6 +184,21 @@ class BaseSession:
         return (await retry_during_outage(self.client.backend, ask)).exists
 
     # -- for the other recipes
+
+    def _borrow_lease(self) -> ReusableLease:
+        """Call this before entering a session for one lock or job."""
+        self._lease = ReusableLease(self._client.backend, self._lease._asked[0])
+        return self._lease
+
+    @property
+    def _has_only_claims(self) -> bool:
+        """Whether the lease is alive, and will have no key once its claims are deleted."""
+        return not (self._has_shown_lease or self.lost or self.leftovers.may_exist)
+
+    def _offer_lease(self) -> None:
+        """Call this directly before exiting, if the deletion of each claim was confirmed."""
+        if isinstance(self._lease, ReusableLease):
+            self._lease.is_empty = self._has_only_claims and not self._claims
 
     @property
     def ends_at(self) -> float:

@@ -59,7 +59,7 @@ class Job(Claim):
         self.is_settled = False
         self._place, self._placed_revision, self._own_lease = stored.key, stored.mod_revision, stored.lease
         self._attempts = self._keys.attempts + self._id
-        self._ack_was_called = self._ack_is_running = False
+        self._ack_was_called = self._ack_is_running = self._is_done = False
         #: The server refuses to move it, for example because that request is too large.
         self._is_stuck = False
 
@@ -87,7 +87,7 @@ class Job(Claim):
         if not (result or any(kv.lease == self._lease_id and kv.value == _DONE for kv in found)):
             self.lose("its lease has ended")
             self.check()
-        self.is_settled = True
+        self.is_settled = self._is_done = True
 
     async def release(self) -> None:
         """Give the job back without a delay. This counts as an attempt.
@@ -215,7 +215,7 @@ async def claim_job(
     count = Txn((Key(counter).exists,), (Put(counter, keep_value=True),), (Put(counter),))
     result = await session.client.txn(
         compare=[Key(place).exists, Key(claim).missing],
-        success=[Put(claim, b"", session.lease_id), Get(counter), count, Get(counter), Get(place)],
+        success=[Put(claim, b"", session._lease.id), Get(counter), count, Get(counter), Get(place)],
     )
     if not result:
         return None
@@ -231,7 +231,7 @@ async def claim_job(
 
 async def uncount_attempt(session: BaseSession, keys: QueueKeys, job_id: bytes) -> None:
     """If the session has claimed the job, undo the counting of that attempt."""
-    is_claimed, counter = [Key(keys.claims + job_id).lease == session.lease_id], keys.attempts + job_id
+    is_claimed, counter = [Key(keys.claims + job_id).lease == session._lease.id], keys.attempts + job_id
     result = await session.client.txn(compare=is_claimed, success=[Get(counter)])
     for kv in cast(RangePage, result.results[0]).kvs if result else ():
         earlier = _attempts_of(kv) - 1

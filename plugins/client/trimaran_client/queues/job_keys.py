@@ -4,7 +4,7 @@
     {name}/retries/{due}/{delay}/{id}   a job that was delivered before. Both times are in milliseconds.
     {name}/delayed/{due}/{delay}/{id}   a new job with a delay. Kept apart, so that many of these cannot hide a retry.
     {name}/.dead/{id}                   a job that has used up its attempts.
-    {name}/claims/{id}                  exists while a consumer has the job, on a lease that is only for this delivery.
+    {name}/claims/{id}                  exists while a consumer has the job, on a lease that has no other key.
     {name}/attempts/{id}                put with each claim, so its version, less its value if any, counts the deliveries.
 
 A dead letter that the server refuses to move is *parked*: it stays in its place, behind a lasting claim. The claim's

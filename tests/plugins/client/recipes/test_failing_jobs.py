@@ -92,7 +92,8 @@ def test_default_delay_stays_within_the_ttl_and_invalid_options_are_refused():
 
 
 async def test_consumer_whose_clock_is_ahead_does_not_hide_a_job(end, clock, monkeypatch):
-    monkeypatch.setattr("trimaran_client.queues.work_queue._CANDIDATES", 1)
+    monkeypatch.setattr("trimaran_client.queues.delivery._CANDIDATES", 1)
+    monkeypatch.setattr("trimaran_client.queues.delivery._CLAIMS_MARGIN", 0)
     async with clients(end, 1) as [client]:
         queue = WorkQueue(client, end.key("q"), retry_delay_s=1000)
         ids = [await queue.enqueue(b"bad") for _ in range(2)]
@@ -111,7 +112,8 @@ async def test_take_reads_no_more_keys_when_more_jobs_wait_or_have_failed(end, m
             self.keys += sum(len(each) for each in getattr(result, "results", [result]) if isinstance(each, RangePage))
             return result
 
-    monkeypatch.setattr("trimaran_client.queues.work_queue._CANDIDATES", 2)
+    monkeypatch.setattr("trimaran_client.queues.delivery._CANDIDATES", 2)
+    monkeypatch.setattr("trimaran_client.queues.delivery._CLAIMS_MARGIN", 0)
     async with clients(end, 1) as [client]:
         counting, costs = Counting(client.backend), []
         queue = WorkQueue(Client(counting), end.key("q"), retry_delay_s=1000)
@@ -186,7 +188,7 @@ async def test_take_that_has_time_only_for_a_dead_letter_reports_an_empty_queue(
     async with clients(end, 1) as [whole]:
         client, left_s = whole.namespace(end.key()), iter([60])
         await client.txn(success=[Put(f"q/{part}/{n}") for part in ("jobs", "attempts") for n in range(3)])
-        monkeypatch.setattr("trimaran_client.queues.work_queue.left_s", lambda: next(left_s, 0))
+        monkeypatch.setattr("trimaran_client.queues.delivery.left_s", lambda: next(left_s, 0))
         await assert_empty(queue := WorkQueue(client, "q", attempts_max=1))
         assert await queue.count() == 2
 
@@ -289,7 +291,7 @@ async def test_waiting_consumer_notices_a_delayed_job_after_a_suspend(end, clock
             await anyio.sleep(0.01)
         clock.now += 3600
 
-    monkeypatch.setattr("trimaran_client.queues.work_queue.CLOCK_POLL_S", 0.01)
+    monkeypatch.setattr("trimaran_client.queues.delivery.CLOCK_POLL_S", 0.01)
     async with clients(end, 1) as [client], anyio.create_task_group() as tasks:
         queue = client.work_queue(end.key("q"))
         tasks.start_soon(enqueue_and_suspend)

@@ -34,7 +34,9 @@ async def test_jobs_arrive_in_order_and_leave_nothing_behind(end):
         with pytest.raises(QueueEmpty):
             await queue.take(timeout_s=0.05).__aenter__()
         assert await keys(client, end.key("q")) == []
-        assert not (await client.lease_time_to_live(job.session.lease_id)).exists
+        with anyio.fail_after(SOON_S):  # it is briefly kept for the next job
+            while (await client.lease_time_to_live(job.session.lease_id)).exists:
+                await anyio.sleep(0.05)
 
 
 async def test_waiting_consumer_gets_a_failed_job_when_it_is_due(end):
