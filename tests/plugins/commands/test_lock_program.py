@@ -312,8 +312,9 @@ def test_calling_script_gets_ctrl_c_even_if_the_program_handles_it(terminal):
         ("os.setpgid(0, 0)", "pass", "\x03", "<int:3>"),
         ("pass", "os.kill(os.getppid(), signal.SIGINT)", "", "<:3>"),
         ("pass", "signal.raise_signal(signal.SIGINT)", "", "<:3>"),
+        ("pass", "os.killpg(0, signal.SIGINT)", "", "<:3>"),
     ],
-    ids=["ctrl-c", "ctrl-backslash", "own-group", "forwarded", "raised"],
+    ids=["ctrl-c", "ctrl-backslash", "own-group", "forwarded", "raised", "sent-to-group"],
 )
 def test_calling_script_gets_only_typed_signals_that_are_handled_after_a_prompt(terminal, first, then, typed, expected):
     script = f"{first}; both = [signal.SIGINT, signal.SIGQUIT]; signal.pthread_sigmask(signal.SIG_BLOCK, both)\n"

@@ -74,7 +74,7 @@ class Worker:
         self._whole, self._idle = anyio.CancelScope(), anyio.CancelScope()
         self._running: Claim | None = None
         self._is_stopping = False
-        #: When it started the last run of a finite schedule. If its clock is ahead, other workers continue the schedule.
+        #: The time at which this worker started the last run of a finite schedule. If its clock is ahead, others continue.
         self._finished_at = NEVER
         self._logged = ""
         self.ended = anyio.Event()

@@ -20,7 +20,13 @@ from contextlib import ExitStack, contextmanager, suppress
 NEEDS_TERMINAL = (signal.SIGTTIN, signal.SIGTTOU)
 _ENDING = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT)
 #: Runs with every signal blocked. When its input ends, it writes the numbers of those that were sent to it.
-_SENTINEL = "import os, signal; os.read(0, 1); os.write(1, bytes(signal.sigpending()))"
+_SENTINEL = """
+import os, signal
+os.read(0, 1)
+for number in signal.sigpending():  # a typed signal has no sender; macOS cannot tell
+    if not hasattr(signal, "sigtimedwait") or signal.sigtimedwait([number], 0).si_pid == 0:
+        os.write(1, bytes([number]))
+"""
 
 
 class Job:

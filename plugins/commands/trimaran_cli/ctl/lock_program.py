@@ -89,9 +89,11 @@ class _Supervisor:
     async def _tick(self) -> None:
         self._job.send(0)  # forgets an empty group
         self._feed_watchdog()
-        with trio.move_on_after(_TICK_S):
-            if (number := await anext(self._signals)) != signal.SIGCHLD:
-                self._job.forward(number)
+        with trio.move_on_after(_TICK_S) as scope:
+            async for number in self._signals:  # all pending ones, because the next poll may suspend the command
+                if number != signal.SIGCHLD:
+                    self._job.forward(number)
+                scope.deadline = min(scope.deadline, trio.current_time() + 0.01)
 
     def _is_lost(self) -> bool:
         return self._mutex.lost or self._left_s() <= self._grace_s or self._watchdog.poll() == 0

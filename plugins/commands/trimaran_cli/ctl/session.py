@@ -38,6 +38,7 @@ _MESSAGE_BYTES_MAX = 2**31 - 1
 _NEXT: tuple[tuple[type[ApiError], str], ...] = (
     (NotSent, "check --endpoints (or ETCDCTL_ENDPOINTS), that a server is listening, and whether it needs TLS"),
     (ConnectionLost, "the request may have been applied: check before you retry"),
+    (errors.NotSupportedForLearner, "add a voting member to --endpoints"),
     (errors.UserEmpty, "pass --user NAME, or the --cert or --auth-jwt-token that the cluster's policy requires"),
     (errors.AuthFailed, "check --user and its password"),
     (errors.InvalidAuthToken, "log in with --user NAME, or pass another --auth-jwt-token"),

@@ -204,7 +204,7 @@ def functions() -> list[Any]:
     return [
         function
         for function in [getattr(trimaran.recipes, name) for name in trimaran.recipes.__all__]
-        if inspect.isfunction(function)
+        if inspect.isroutine(function)
         and not function.__name__.endswith("_blocking")
         and {"client", "source"} & set(list(inspect.signature(function).parameters)[:1])
     ]

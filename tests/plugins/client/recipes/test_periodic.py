@@ -272,7 +272,9 @@ async def test_cancelled_stop_lets_the_run_finish_and_starts_no_other(end, clock
 
 @pytest.mark.long
 @pytest.mark.parametrize("library", ["trio", "asyncio"])
-def test_loop_that_ends_with_the_client_open_renews_the_lock_of_a_thread(trimaran_url, tmp_path, library):
+def test_loop_that_ends_with_the_client_open_renews_the_lock_until_the_function_returns(
+    trimaran_url, tmp_path, library
+):
     def work(run):
         runs.append(run)
         until(lambda: run.lost)
@@ -292,7 +294,7 @@ def test_loop_that_ends_with_the_client_open_renews_the_lock_of_a_thread(trimara
         assert [*states, job.last_run().state] == ["running", "succeeded"]
 
 
-def test_client_that_lives_for_a_moment_finishes_the_run_or_leaves_the_period(trimaran_url, tmp_path, clock):
+def test_short_lived_client_finishes_its_run_or_does_not_start_it(trimaran_url, tmp_path, clock):
     runs, name = [], str(tmp_path)
     with trimaran.connect_blocking(trimaran_url) as other:
         for calls in range(12):

@@ -51,7 +51,7 @@ async def _run(program: Program, runs: _Runs, run: Run) -> None:
     periods = round((due_at - runs.due_at[-1]) / _PERIOD_S) if runs.due_at else 1
     if due_at in runs.due_at or (periods < 1 and not has_wrong_clock(plan)):
         program.fail(ONCE, f"a run for {due_at} follows those for {runs.due_at[-3:]}")
-    if periods > 1 and not _has_excuse(program, runs):
+    if periods > 1 and not _may_have_missed_period(program, runs):
         program.fail(NO_PERIOD_SKIPPED, f"a run for {due_at} follows that for {runs.due_at[-1]}")
     runs.due_at.append(due_at)
     duration_s = 3 * _PERIOD_S if program.random.random() < 0.2 else 0.1 * program.random.random()
@@ -60,7 +60,7 @@ async def _run(program: Program, runs: _Runs, run: Run) -> None:
         await program.sleep(duration_s)
 
 
-def _has_excuse(program: Program, runs: _Runs) -> bool:
+def _may_have_missed_period(program: Program, runs: _Runs) -> bool:
     """Whether, in the previous period, the store may have been unreachable, the lock held, or every worker stopped."""
     world, plan = program.world, program.world.plan
     began_us = world.loop.now_us - 2 * _PERIOD_S * SECOND_US
