@@ -14,6 +14,7 @@ import pickle
 import signal
 import threading
 import time
+from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
@@ -25,7 +26,7 @@ import trimaran
 from trimaran.failures import StartupError, failures_of
 from trimaran.hooks.loader import Plugins
 from trimaran.node import ConfigError, NodeConfig
-from trimaran_client.embedded.opening import run_node
+from trimaran_client.embedded.running import run_node
 from trimaran_client.file_locks import LockFile, is_locked
 from trimaran_client.shared.launch import HOSTED
 from trimaran_client.shared.notices import NoticeWriter
@@ -45,6 +46,9 @@ from trimaran_support.log_output import drain_outputs
 _LOG_BYTES_MAX: Final = 4 << 20
 #: As in deploy/.
 _STOP_S: Final = 30.0
+#: A short script waits for the host's exit. So for this long after it is ready, the host looks for clients more often.
+_EARLY_S: Final = 0.5
+_EARLY_POLL_S: Final = 0.005
 _LOG: Final = logging.getLogger("trimaran")
 
 
@@ -131,6 +135,7 @@ class _Host:
         self._early_lock = LockFile(run.next_lock, lock)
         #: What a stop cancels: the whole start, which may wait for other members; later only the wait for the stop.
         self._until_stop = trio.CancelScope()
+        self._ready = threading.Event()
 
     async def run(self, resolved: Resolved, pending: Terms | None) -> None:
         gc.freeze()
@@ -154,17 +159,18 @@ class _Host:
             self._guest_lock = await wait_for_lock(run, run.guest_lock)  # until the process exits
         elif read_terms(run).digest == NO_DIGEST:  # this release was installed under a running program
             resolved = resolved._replace(config=replace(resolved.config, keeps_version=True))
-        async with run_node(None, None, lambda: resolved) as client:
+        async with run_node(None, None, lambda: resolved) as node:
             self._until_stop = trio.CancelScope()
             gc.freeze()
             write_failure(self.lock, "")
-            async with sharing(client.node, run, self.lock, is_programs_own=True):
+            async with sharing(node, run, self.lock, is_programs_own=True):
                 _LOG.info("ready version=%s", trimaran.__version__)
                 _report(None)
+                self._ready.set()
                 with self._until_stop:
-                    await wait_for_rollback(run, client)
-                await finish_downgrade(client)
-                await drain_all(client.node.frontends)
+                    await wait_for_rollback(run, node)
+                await finish_downgrade(node)
+                await drain_all(node.frontends)
 
     async def _stop_on_signal(self) -> None:
         with trio.open_signal_receiver(signal.SIGINT, signal.SIGTERM) as signals:
@@ -174,7 +180,7 @@ class _Host:
 
     def watch(self) -> None:
         """On its own thread, so that the process ends even if a plugin or the disk blocks the node."""
-        while True:
+        for _ in self._polls():
             self._rotate_log()
             try:
                 if reason := self._reason_to_stop():
@@ -182,12 +188,21 @@ class _Host:
             except (OSError, StartupError) as error:
                 _LOG.warning("clients_unknown reason=%s", error)
                 time.sleep(RETRY_S)
-            time.sleep(POLL_S)
         _LOG.info("stopping: %s", reason)
         os.kill(os.getpid(), signal.SIGTERM)
         time.sleep(_STOP_S)
         _LOG.error("the node has not stopped within %g s", _STOP_S)
         os._exit(1)
+
+    def _polls(self) -> Iterator[None]:
+        """Yields whenever a check is due, without end."""
+        while not self._ready.is_set():
+            yield
+            self._ready.wait(POLL_S)
+        early_until = time.monotonic() + _EARLY_S
+        while True:
+            yield
+            time.sleep(_EARLY_POLL_S if time.monotonic() < early_until else POLL_S)
 
     def _reason_to_stop(self) -> str:
         run = self._run

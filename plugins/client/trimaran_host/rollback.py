@@ -7,10 +7,12 @@ from typing import Final, cast
 
 import trio
 
+import trimaran.node
 from trimaran.api.errors import ApiError
+from trimaran.api.messages import DowngradeRequest
 from trimaran.failures import StartupError
 from trimaran.runtime.node import Node
-from trimaran_client.embedded.opening import EmbeddedNode
+from trimaran_client.embedded.task_calls import LocalUnaryCall
 from trimaran_client.shared.run_directory import RunDirectory
 from trimaran_client.shared.terms import NO_DIGEST, read_terms, write_terms
 from trimaran_host.sharing import POLL_S, RETRY_S, wait_for_lock
@@ -21,26 +23,26 @@ _DOWNGRADE_S: Final = 10.0
 _LOG: Final = logging.getLogger("trimaran")
 
 
-async def wait_for_rollback(run: RunDirectory, client: EmbeddedNode) -> None:
+async def wait_for_rollback(run: RunDirectory, node: trimaran.node.Node) -> None:
     """Returns once the terms and the data are those of release 0.5, because all clients are. The host must then stop."""
 
     def is_due() -> bool:
         are_all_older = run.has_client_with(NO_DIGEST) and run.client_digests() == {NO_DIGEST}  # cheaper check first
         return are_all_older and read_terms(run).digest != NO_DIGEST
 
-    member, is_own_downgrade = cast(Node, client.node).member, False
+    member, is_own_downgrade = cast(Node, node).member, False
     while True:
         await trio.sleep(_CLIENTS_POLL_S)
         try:
             if not await trio.to_thread.run_sync(is_due, abandon_on_cancel=True):
                 if is_own_downgrade:  # a newer client has joined meanwhile
                     is_own_downgrade = False
-                    await client.maintenance.downgrade_cancel()
+                    await _downgrade(node, DowngradeRequest(action=DowngradeRequest.CANCEL))
                 continue
             if member.is_alone and member.machine.version.target is None:  # a cluster's version is left to its operator
-                await client.maintenance.downgrade_enable(_FIRST_CLUSTER_VERSION)
+                await _downgrade(node, DowngradeRequest(action=DowngradeRequest.ENABLE, version=_FIRST_CLUSTER_VERSION))
                 is_own_downgrade = True
-            await finish_downgrade(client)
+            await finish_downgrade(node)
             if str(member.storage_version) == _FIRST_CLUSTER_VERSION:
                 with await wait_for_lock(run, run.join_lock):
                     if is_due():
@@ -52,9 +54,16 @@ async def wait_for_rollback(run: RunDirectory, client: EmbeddedNode) -> None:
             await trio.sleep(RETRY_S)
 
 
-async def finish_downgrade(client: EmbeddedNode) -> None:
+async def _downgrade(node: trimaran.node.Node, request: DowngradeRequest) -> None:
+    """Without a client: importing it would slow every start, and by now the installed one may be the older release's."""
+    call = LocalUnaryCall("/etcdserverpb.Maintenance/Downgrade")
+    node.methods[call.path].start(call, request.SerializeToString())
+    await call.response()
+
+
+async def finish_downgrade(node: trimaran.node.Node) -> None:
     """The older release may open the store next."""
-    member = cast(Node, client.node).member
+    member = cast(Node, node).member
     with trio.move_on_after(_DOWNGRADE_S):
         while member.is_alone and member.machine.version.target not in (None, member.storage_version):  # noqa: ASYNC110
             await trio.sleep(POLL_S)

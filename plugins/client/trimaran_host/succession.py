@@ -16,7 +16,7 @@ import trio
 from trimaran.disk.datadir import is_used
 from trimaran.hooks.loader import Plugins
 from trimaran.node import check_plugins
-from trimaran_client.embedded.opening import node_logger, prepare_backup
+from trimaran_client.embedded.running import node_logger, prepare_backup
 from trimaran_client.file_locks import is_locked
 from trimaran_client.shared.run_directory import RunDirectory
 from trimaran_client.shared.terms import Terms, read_terms, write_terms

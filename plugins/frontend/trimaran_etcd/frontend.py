@@ -11,7 +11,6 @@ import resource
 import socket
 import sys
 from collections.abc import Callable, Iterator, Sequence
-from functools import partial
 from itertools import count, islice
 from typing import Final
 
@@ -56,6 +55,8 @@ IDLE_AFTER_S: Final = 1.0
 LOOKED_AT_MAX: Final = 64
 #: Minimum time between log lines about refused connections, so that a flood of them does not fill the disk.
 REFUSAL_LOG_INTERVAL_S: Final = 10.0
+#: A shared store without a port imports the metrics library this late, so that a short script's calls do not compete with it.
+_METRICS_DELAY_S: Final = 0.5
 _OUT_OF_RESOURCES: Final = frozenset((errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM))
 
 
@@ -148,9 +149,7 @@ class EtcdFrontend:
                 nursery.start_soon(self._run_deadlines)
                 nursery.start_soon(self._run_queue)
                 if "prometheus_client" not in sys.modules:
-                    nursery.start_soon(
-                        partial(trio.to_thread.run_sync, self._exposition.prepare, abandon_on_cancel=True)
-                    )
+                    nursery.start_soon(self._prepare_metrics)
                 try:
                     await self._accept_all(shared)
                     await self._drained.wait()
@@ -293,6 +292,11 @@ class EtcdFrontend:
         )
 
     # ---- metrics
+
+    async def _prepare_metrics(self) -> None:
+        if all(each.is_for_program for each in self._listeners):
+            await trio.sleep(_METRICS_DELAY_S)
+        await trio.to_thread.run_sync(self._exposition.prepare, abandon_on_cancel=True)
 
     def figures(self) -> Iterator[Family]:
         """The metrics of the member and of this frontend."""

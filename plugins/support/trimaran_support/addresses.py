@@ -6,9 +6,9 @@ up, and the next dial gets its result. Meanwhile, the addresses of the last look
 
 from __future__ import annotations
 
-import asyncio
 import encodings.idna  # noqa: F401 - or a lookup or handshake imports it, and a concurrent fork leaves it locked
 import socket
+import sys
 from collections.abc import Callable, Sequence
 from functools import partial
 from ipaddress import ip_address
@@ -90,13 +90,19 @@ async def look_up(place: Place) -> list[Address]:
 
 
 async def _getaddrinfo(host: str, port: int) -> Sequence[tuple[int, Any, Any, Any, Any]]:
-    if asyncio._get_running_loop() is None:
+    if not _is_in_asyncio():
         import trio  # anyio's function drops the interface of an IPv6 address
 
         return await trio.socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
     # Not in asyncio's executor, for which the program would wait when it exits.
     call = partial(socket.getaddrinfo, host.encode(), port, type=socket.SOCK_STREAM)
     return await anyio.to_thread.run_sync(call, abandon_on_cancel=True, limiter=anyio.CapacityLimiter(1))
+
+
+def _is_in_asyncio() -> bool:
+    """Without importing it, which would slow a member's start. Another thread may be importing it."""
+    running_loop = getattr(sys.modules.get("asyncio"), "_get_running_loop", None)
+    return running_loop is not None and running_loop() is not None
 
 
 def _literal(place: Place) -> list[Address]:

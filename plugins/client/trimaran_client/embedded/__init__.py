@@ -10,6 +10,7 @@ tracing.py     a call's stages inside the node
 backend.py     the backend, which calls the node directly
 posted.py      calls from other threads
 discovery.py   finds the members of a new cluster
+running.py     runs a node from its settings, without a client
 opening.py     `open_node`, for trio
 threaded.py    opens a node on a thread of its own
 aio_tasks.py   an asyncio program's functions as tasks of its node

@@ -36,6 +36,16 @@ def test_one_host_is_launched_before_the_heavy_imports_and_exits_with_the_script
         assert not has_host(tmp_path / "data")
 
 
+def test_host_is_ready_without_the_client_and_unused_libraries(tmp_path, monkeypatch):
+    trimaran.open_node_blocking(data_dir=tmp_path).close()
+    monkeypatch.setenv("PYTHONPROFILEIMPORTTIME", "1")
+    trimaran.open_store_blocking(tmp_path).close()
+    start, _ = RunDirectory(tmp_path).log.read_text().split("INFO ready")
+    loaded = {line.rpartition("|")[2].strip() for line in start.splitlines()}
+    assert "trimaran_host.background" in loaded
+    assert not loaded & {"asyncio", "click", "cryptography", "structlog", "trimaran_client.backend"}
+
+
 def test_error_of_the_host_still_reaches_the_program(tmp_path):
     (tmp_path / "data").mkdir()
     (tmp_path / "data/format").write_text("damaged")
