@@ -51,6 +51,8 @@ CASES = (
     Case(GoWork("Range", Shape(100, 10), ("range", "key")), 50_000),
     Case(GoWork("lease renewal", Shape(10, 10), ("lease-keepalive",)), 20_000),
     Case(GoWork("Put", Shape(1, 1), (*_PUT, "256")), 1_500, tls=False),
+    Case(GoWork("Range", Shape(1, 1), ("range", "key")), 3_000, tls=False),
+    Case(GoWork("Put", Shape(10, 10), (*_PUT, "256")), 15_000, tls=False),
     Case(_WATCH, 200, tls=False),
     Case(_WATCH, 200, tls=False, alone=True),
 )

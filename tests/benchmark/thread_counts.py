@@ -1,10 +1,15 @@
-"""For counts.py: the work of a thread that calls the blocking client, without that of the member."""
+"""For counts.py: the work of a thread that calls the blocking client or runs an async one, without that of the member."""
 
 from functools import partial
 from itertools import count
+from unittest.mock import patch
+
+import trio
+import trio.testing
 
 import trimaran
 from tests.plugins.client.shared.hosts import until
+from trimaran_client.locks import spare_leases
 
 _CALLS = {
     "get": lambda client: client.get("key"),
@@ -19,6 +24,7 @@ _SHARED = {
     "peek": lambda store: partial(trimaran.recipes.BlockingCache(store, "key").peek, "key"),
 }
 WORKS |= {f"Calling thread, {call}, shared": (call, "shared") for call in _SHARED}
+WORKS |= {f"Async client, {call}": (call, "async") for call in ("lock", "job")}
 
 
 def measure(name, folder, counter):
@@ -32,8 +38,27 @@ def measure(name, folder, counter):
         trimaran.open_node_blocking(storage="memory", listen_client_urls=url) as node,
         trimaran.connect_blocking(url) as remote,
     ):
+        if way == "async":
+            with patch.multiple(spare_leases, REUSE_SHARE=100, REUSE_S_MAX=600):
+                _, few, many = (counter(partial(_repeat, url, call, times)) for times in (1, 1, 51))
+            return (many - few) / 50
         _CALLS["put"](remote)
         return _median(counter, partial(_CALLS[call], node if way == "embedded" else remote))
+
+
+def _repeat(url, call, times):
+    """The loop's clock stands still, so that a slow machine starts no watch or renewal."""
+
+    async def main():
+        async with trimaran.connect(url) as client:
+            queue = client.work_queue("queue", ttl_s=600)
+            for _ in range(times):
+                if call == "job":
+                    await queue.enqueue(b"job")
+                async with queue.take() if call == "job" else client.lock("lock", ttl_s=600):
+                    pass
+
+    trio.run(main, clock=trio.testing.MockClock())
 
 
 def _median(counter, call):

@@ -3,7 +3,8 @@
 While a system task runs, trio delivers Ctrl-C to the main task. But it raises Ctrl-C in that task's descendants, such as
 all tasks of a node, and then ends the program with an internal error. So the descendants inherit the protection here.
 
-When its main task returns, trio cancels all system tasks simultaneously. A task of the first stage (tasks.py) delays that for the others.
+When its main task returns, trio cancels all system tasks simultaneously. A task of the first stage (tasks.py) delays that
+for the others.
 """
 
 from __future__ import annotations
