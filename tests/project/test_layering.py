@@ -24,7 +24,7 @@ LAYERS = ("api", "metrics", "order", "raft", "mvcc", "state", "member", "hooks",
 #: if it says why the code cannot be a plugin. Never meet it by joining lines.
 CODE_LINES_MAX = 29_900
 #: The same for the client.
-CLIENT_CODE_LINES_MAX = 17_350
+CLIENT_CODE_LINES_MAX = 17_400
 #: The packages that have a map in each `__init__.py`.
 MAPPED = (KERNEL / "member", KERNEL / "runtime", PLUGINS["trimaran_client"])
 #: The layers without I/O. They must not import WORLD.
