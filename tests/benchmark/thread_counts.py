@@ -40,7 +40,7 @@ def measure(name, folder, counter):
     ):
         if way == "async":
             with patch.multiple(spare_leases, REUSE_SHARE=100, REUSE_S_MAX=600):
-                _, few, many = (counter(partial(_repeat, url, call, times)) for times in (1, 1, 51))
+                _, few, many = (counter(partial(_repeat, url, call, times)) for times in (2, 2, 52))
             return (many - few) / 50
         _CALLS["put"](remote)
         return _median(counter, partial(_CALLS[call], node if way == "embedded" else remote))

@@ -32,9 +32,10 @@ class Workers:
         self._places: dict[Stoppable, tuple[Process, object]] = {}
 
     def add(self, worker: Stoppable) -> None:
-        for ended in [each for each in self._own() if each.ended.is_set()]:
-            del self._places[ended]
         self._places[worker] = Process.current, running_loop()
+
+    def discard(self, worker: Stoppable) -> None:
+        self._places.pop(worker, None)
 
     def check_not_inside(self) -> None:
         worker = CURRENT_WORKER.get()

@@ -81,7 +81,7 @@ class BlockingWorkQueue(Adapter[WorkQueue]):
         self._client = client
 
     def enqueue(self, value: bytes, *, delay_s: float | timedelta = 0) -> str:
-        """Add a job that is available after `delay_s`; returns its ID. If the call fails, it may have been added."""
+        """Add a job that is available after `delay_s`; returns its ID. A failed or interrupted call may have added it."""
         return self._client.run(self.inner._enqueue_with, value, delay_s)
 
     enqueue_op = on_thread(WorkQueue.enqueue_op)

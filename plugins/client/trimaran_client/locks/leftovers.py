@@ -78,9 +78,9 @@ class Leftovers:
         async def run() -> T:
             try:
                 return await until_known(self._client.backend, delete, lambda _: not self._has_ended)
-            except ApiError as error:
+            except BaseException as error:
                 self._has_doubts = True
-                if not self._has_ended and not isinstance(error, Stopped):
+                if isinstance(error, ApiError) and not (self._has_ended or isinstance(error, Stopped)):
                     _warn(key, error)
                 raise
             finally:

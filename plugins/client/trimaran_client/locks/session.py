@@ -67,8 +67,6 @@ class BaseSession:
         self._claims: dict[bytes, Dependent | None] = {}
         self.leftovers = Leftovers(client, self._tasks, self._claims)
         self._restarting = anyio.Lock()
-        #: Whoever knows the lease's ID may attach keys, which must end with this session.
-        self._has_shown_lease = False
 
     async def __aenter__(self) -> Self:
         with self._lifetime.opening():
@@ -100,7 +98,8 @@ class BaseSession:
 
     @property
     def lease_id(self) -> int:
-        self._has_shown_lease = True
+        if isinstance(self._lease, ReusableLease):  # the caller may attach keys, which must end with this session
+            self._lease.retire()
         return self._lease.id
 
     @property
@@ -191,14 +190,15 @@ class BaseSession:
         return self._lease
 
     @property
-    def _has_only_claims(self) -> bool:
-        """Whether the lease is alive, and will have no key once its claims are deleted."""
-        return not (self._has_shown_lease or self.lost or self.leftovers.may_exist)
+    def _can_offer_lease(self) -> bool:
+        """Whether the lease can be reused once its claims are deleted."""
+        is_clean = not (self.lost or self.leftovers.may_exist)
+        return is_clean and isinstance(self._lease, ReusableLease) and self._lease.can_be_kept
 
     def _offer_lease(self) -> None:
         """Call this directly before exiting, if the deletion of each claim was confirmed."""
         if isinstance(self._lease, ReusableLease):
-            self._lease.is_empty = self._has_only_claims and not self._claims
+            self._lease.is_empty = self._can_offer_lease and not self._claims
 
     @property
     def ends_at(self) -> float:

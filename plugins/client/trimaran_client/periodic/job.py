@@ -53,9 +53,7 @@ class PeriodicJob:
     def _start(self, function: JobFunction) -> None:
         if (earlier := self._workers.get(Process.current)) and not earlier.ended.is_set():
             raise RuntimeError("the periodic job is already started: each function needs a job with its own name")
-        worker = self._workers[Process.current] = Worker(self._settings, function)
-        if calls := self._settings.client.backend.detached_calls:
-            calls.workers.add(worker)
+        self._workers[Process.current] = Worker(self._settings, function)
 
     async def stop(self) -> None:
         """Start no more runs in this process. Waits for its current run, unless that is the caller."""

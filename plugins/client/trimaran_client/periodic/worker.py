@@ -38,7 +38,7 @@ from trimaran_client.system import SYSTEM
 from trimaran_client.tasks import Stage, spawn
 from trimaran_client.values import KeyValue, RangePage
 from trimaran_client.wall_clock import CLOCK_POLL_S
-from trimaran_client.workers import CURRENT_WORKER
+from trimaran_client.workers import CURRENT_WORKER, Workers
 
 T = TypeVar("T")
 
@@ -79,6 +79,8 @@ class Worker:
         self._logged = ""
         self.ended = anyio.Event()
         spawn(self._work, Context(), self.interrupt, stage=Stage.FIRST)
+        self._workers = calls.workers if (calls := job.client.backend.detached_calls) else Workers()
+        self._workers.add(self)
 
     def request_stop(self) -> None:
         self._is_stopping = True
@@ -103,6 +105,7 @@ class Worker:
                     except Exception as error:  # the schedule's function may raise anything
                         await self._while_idle(partial(anyio.sleep, self._pause_after_s(error)))
         finally:
+            self._workers.discard(self)
             self.ended.set()
 
     async def _while_idle(self, wait: Callable[[], Awaitable[T]]) -> T | None:

@@ -104,7 +104,7 @@ class Delivery:
         with shared_deadline(self._client.backend):
             try:
                 await job.end_block(error)
-                if job._is_done and error is None and job.session._has_only_claims:
+                if job._is_done and error is None and job.session._can_offer_lease:
                     with suppress(ApiError):  # revoking the lease ends the claim too
                         await job.leave()
                         job.session._offer_lease()

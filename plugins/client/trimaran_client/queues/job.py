@@ -102,7 +102,7 @@ class Job(Claim):
             await self.leave()
 
     async def end_block(self, error: BaseException | None) -> None:
-        """Called when the block ends with `error`. The claim then ends with the session's lease."""
+        """Called when the block ends with `error`. The caller then ends the claim."""
         if self.is_settled:
             return
         if error is None and not self._ack_was_called:  # otherwise, the job would be deleted without that call's `ops`

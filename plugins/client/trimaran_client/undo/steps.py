@@ -14,6 +14,7 @@ from trimaran.api.errors import PermissionDenied
 from trimaran.api.keyrange import KeyRange
 from trimaran.api.ttl_lease import is_ttl_lease
 from trimaran_client.backend import Backend
+from trimaran_client.leasing import is_claim_on_reusable_lease
 from trimaran_client.scanning import PAGE_BYTES
 from trimaran_client.values import KeyValue
 
@@ -156,6 +157,8 @@ class Differences:
         has_lease = current is not None and current.lease == wanted.lease
         if has_value and has_lease:
             return None
+        if current is None and is_claim_on_reusable_lease(wanted) and not self._without_lease:
+            return RevertStep(RevertAction.SKIP, key, wanted.value, 0, seen, True)
         if not wanted.lease or (self._leases is not None and (has_lease or await self._leases.exists(wanted.lease))):
             return RevertStep(action, key, wanted.value, wanted.lease, seen)
         if has_value:  # its owner has put it again, with a new lease

@@ -1,15 +1,17 @@
 """Locks and jobs pass their leases on, and still end as if each had its own."""
 
 from collections import Counter
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from functools import partial
 from itertools import count
+from types import SimpleNamespace
 
 import anyio
 import pytest
 
 import trimaran
 from tests.plugins.client.ends import SOON_S
-from tests.plugins.client.recipes.several import client_of
+from tests.plugins.client.recipes.several import client_of, until_keys
 from trimaran import errors
 from trimaran_client import Client
 from trimaran_client.backend import CALL_METADATA, View
@@ -22,6 +24,7 @@ pytestmark = pytest.mark.anyio
 
 @pytest.fixture(autouse=True)
 def late_retirement(monkeypatch):
+    monkeypatch.setattr(spare_leases, "_note_use", lambda *_: True)
     monkeypatch.setattr(spare_leases, "REUSE_SHARE", 100)
     monkeypatch.setattr(spare_leases, "REUSE_S_MAX", 600)
 
@@ -145,13 +148,52 @@ async def test_retired_lease_is_revoked_unless_it_is_in_use(end, use):
         assert not await exists(client, busy)
 
 
-async def test_idle_lease_retires_by_itself(end, monkeypatch):
-    monkeypatch.setattr(spare_leases, "REUSE_S_MAX", 0.2)
+@both
+async def test_lease_is_kept_after_quick_uses_for_a_tenth_of_its_ttl(end, monkeypatch, use):
+    monkeypatch.undo()
+    monkeypatch.setattr(spare_leases, "REUSE_S_MAX", 600)
+    monkeypatch.setattr(spare_leases, "lease_expiry", clock := SimpleNamespace())
     async with client_of(end) as client:
-        lease_id = await lease_of(lock, client)
+        leases = []
+        for now in (0, 61, 62, 121, 123):
+            clock.now = partial(float, now)
+            leases.append(await lease_of(use, client, ttl_s=600))
+        assert list(map(leases.index, leases)) == [0, 1, 2, 2, 4]
+        assert not await exists(client, leases[1])
+
+
+async def test_idle_lease_retires_automatically(end, monkeypatch):
+    monkeypatch.setattr(spare_leases, "REUSE_S_MAX", 0.05)
+    monkeypatch.setattr(spare_leases, "lease_expiry", SimpleNamespace(now=float))
+    async with client_of(end) as client:
+        lease_id = await lease_of(lock, client, ttl_s=600)
         with anyio.fail_after(SOON_S):
             while await exists(client, lease_id):
                 await anyio.sleep(0.02)
+
+
+@both
+async def test_revert_does_not_bring_back_a_claim_of_an_earlier_user(end, use):
+    async with client_of(end) as client:
+        async with use(client) as held:
+            kv = await client.get(held.key)
+        async with use(client, "other"), client.revert(kv.key, to_revision=kv.mod_revision) as revert:
+            await revert.apply()
+            assert (await exists(client, kv.lease), await client.get(kv.key)) == (True, None)
+
+
+@both
+async def test_lease_is_revoked_if_deleting_the_claim_fails(end, use):
+    class Refusing(View):
+        async def do(self, op, *, endpoint=None):
+            if [type(each) for each in getattr(op, "success", ())] == [trimaran.Delete]:
+                raise errors.PermissionDenied
+            return await self.inner.do(op, endpoint=endpoint)
+
+    async with client_of(end) as client:
+        with suppress(errors.PermissionDenied):
+            await lease_of(use, Client(Refusing(client.backend)))
+        await until_keys(client, "", 0)
 
 
 async def test_closing_revokes_an_idle_lease(trimaran_url, tmp_path):
@@ -180,7 +222,7 @@ async def test_idle_consumer_that_has_lost_a_race_lets_others_go_first(end, monk
             return await super().do(op, endpoint=endpoint)
 
     async def add_job(*_):
-        """Ends the wait with a job, or after five as a timeout does."""
+        """Adds a job; every sixth wait is cancelled instead."""
         if next(waits) % 6:
             await client.work_queue("q").enqueue(b"")
         else:
