@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from datetime import timedelta
@@ -31,7 +32,9 @@ REUSABLE_TAG: Final = 0x5BA2
 
 def is_claim_on_reusable_lease(kv: KeyValue) -> bool:
     """Once such a key is deleted, its owner is gone, even if its lease still exists."""
-    return kv.lease & 0xFFFF == REUSABLE_TAG and (kv.key.endswith(b"/%x" % kv.lease) or b"/claims/" in kv.key)
+    if kv.lease & 0xFFFF != REUSABLE_TAG:
+        return False
+    return kv.key.endswith(b"/%x" % kv.lease) or bool(re.search(rb"/claims/\d{20}-[0-9a-f]{8}\Z", kv.key))
 
 
 class LeaseLost(LeaseNotFound):

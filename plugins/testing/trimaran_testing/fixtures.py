@@ -9,6 +9,7 @@ can connect to it as to any other server. Only `trimaran_store` is on disk, and 
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from urllib.parse import urlsplit
@@ -46,7 +47,8 @@ class TrimaranServer:
     def clear(self) -> None:
         """Revoke all leases and delete all keys. The revision is not reset."""
         for lease in self.client.leases():
-            self.client.lease_revoke(lease)
+            with suppress(trimaran.errors.LeaseNotFound):  # it has ended in the meantime
+                self.client.lease_revoke(lease)
         self.client.delete_prefix("")
 
 

@@ -100,6 +100,9 @@ class Leases:
         self._lookups = 0
         self._all: frozenset[int] | None = None
 
+    async def has_owner(self, kv: KeyValue) -> bool:
+        return not is_claim_on_reusable_lease(kv) and await self.exists(kv.lease)
+
     async def exists(self, lease: int) -> bool:
         if lease in self._known:
             return self._known[lease]
@@ -157,9 +160,7 @@ class Differences:
         has_lease = current is not None and current.lease == wanted.lease
         if has_value and has_lease:
             return None
-        if current is None and is_claim_on_reusable_lease(wanted) and not self._without_lease:
-            return RevertStep(RevertAction.SKIP, key, wanted.value, 0, seen, True)
-        if not wanted.lease or (self._leases is not None and (has_lease or await self._leases.exists(wanted.lease))):
+        if not wanted.lease or (self._leases is not None and (has_lease or await self._leases.has_owner(wanted))):
             return RevertStep(action, key, wanted.value, wanted.lease, seen)
         if has_value:  # its owner has put it again, with a new lease
             return None
