@@ -16,6 +16,7 @@ from urllib.parse import urlsplit
 
 import pytest
 
+from trimaran.api.errors import LeaseNotFound
 from trimaran_client import BlockingClient, NodeSettings, open_node_blocking, open_store_blocking
 from trimaran_testing.backends import chosen as chosen
 from trimaran_testing.backends import chosen_settings
@@ -47,7 +48,7 @@ class TrimaranServer:
     def clear(self) -> None:
         """Revoke all leases and delete all keys. The revision is not reset."""
         for lease in self.client.leases():
-            with suppress(trimaran.errors.LeaseNotFound):  # it has ended in the meantime
+            with suppress(LeaseNotFound):  # it has ended in the meantime
                 self.client.lease_revoke(lease)
         self.client.delete_prefix("")
 
