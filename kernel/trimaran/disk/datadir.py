@@ -55,7 +55,7 @@ _IGNORED = frozenset(
 #: Prefix of a folder in which the directory's contents are being prepared (trimaran_tools/new_directory.py).
 UNFINISHED_PREFIX = ".unfinished-"
 #: Keys and certificates are allowed too: they may be there before the member's first start.
-_KEY_SUFFIXES = (".key", ".pem", ".crt")
+_KEY_SUFFIXES = (".key", ".pem", ".crt", "revoked-keys")
 _WORKERS_ADVICE = "To share it between processes, open it with trimaran.open_store or open_store_blocking in each"
 #: The process that holds each directory, by the device and inode of its lock. A forked child inherits these entries.
 _holders: dict[tuple[int, int], int] = {}

@@ -203,8 +203,8 @@ class StreamLink:
         with trio.CancelScope(shield=True, deadline=trio.current_time() + FAREWELL_S):
             try:
                 await self._stream.aclose()
-            except (trio.BrokenResourceError, trio.BusyResourceError, OSError):
-                pass  # the other side has gone
+            except (trio.BrokenResourceError, trio.BusyResourceError, trio.ClosedResourceError, OSError):
+                pass  # the other side has gone, or was revoked
         await trio.aclose_forcefully(self._stream)
 
     def _check_sizes(self, messages: Sequence[bytes]) -> None:

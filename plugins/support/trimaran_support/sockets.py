@@ -86,7 +86,7 @@ class SocketTransport:
     `dialed` and `accepted` may raise LinkError, OSError and trio's stream errors. This class limits their time.
 
     `before_host` is inserted between scheme and host in `urls`, such as "KEY@". The relative path of a Unix socket
-    starts at `directory`, by default the working directory.
+    starts at `directory`, by default the working directory. `task` runs for as long as `serve` does.
     """
 
     def __init__(
@@ -98,7 +98,9 @@ class SocketTransport:
         accepted: Accepted,
         before_host: str = "",
         directory: str = "",
+        task: Callable[[], Awaitable[None]] | None = None,
     ) -> None:
+        self._task = task
         self._options = options
         self._resolver = Resolver(options.handshake_s)
         self._dialed = dialed
@@ -156,6 +158,8 @@ class SocketTransport:
                 for bound in self._sockets:
                     listener = trio.socket.from_stdlib_socket(bound)
                     nursery.start_soon(self._accept_loop, listener, handle, nursery)
+                if self._task is not None:
+                    nursery.start_soon(self._task)
                 await trio.sleep_forever()
         finally:
             self.close()

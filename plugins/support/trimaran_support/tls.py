@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from trimaran.clock import monotonic
 from trimaran.hooks.log import Logger
+from trimaran.hooks.transport import TransportError
 from trimaran_support.certificate_names import names_of
 from trimaran_support.tls_files import TlsFileError as TlsFileError
 from trimaran_support.tls_files import TlsPipe, load_certificate, read_file, require_verified_chains
@@ -84,7 +85,7 @@ class Renewed(Generic[T]):
     def _reload(self) -> None:
         try:
             self._made = self._make()
-        except TlsFileError as error:
+        except (TlsFileError, TransportError) as error:
             if str(error) != self._failure:
                 self._log.warning(f"{self._name}_unreadable", reason=str(error), using="the previous files")
             self._failure, self._retry_at = str(error), monotonic() + _RETRY_S

@@ -4,6 +4,7 @@ noise.py       the Noise protocol IK with libsodium; no I/O
 handshake.py   the messages around it; no I/O
 records.py     encrypted records, key changes and the end of a stream; no I/O
 keys.py        keys in files and URLs
+revoked.py     the file of revoked keys
 stream.py      records over a socket
 nacl.py        the transport: which members are accepted
 """

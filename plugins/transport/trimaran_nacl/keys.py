@@ -27,7 +27,7 @@ SCHEME: Final = "nacl"
 FILE_NAME: Final = "nacl.key"
 
 _PREFIX: Final = "trimaran-nacl-secret-key-1:"
-_KEY = re.compile(r"[0-9a-f]{64}")
+KEY_PATTERN: Final = re.compile(r"[0-9a-f]{64}")
 
 
 def key_in(url: str) -> bytes | None:
@@ -39,7 +39,7 @@ def key_in(url: str) -> bytes | None:
         raise TransportError(f"peer URL {url!r} is invalid: {error}; expected nacl://KEY@host:port") from error
     if text is None:
         return None
-    if password is not None or not _KEY.fullmatch(text):
+    if password is not None or not KEY_PATTERN.fullmatch(text):
         raise TransportError(
             f"peer URL {url!r} has no valid key before the @: expected 64 lower-case hex digits (`trimaran key show`)"
         )
@@ -107,7 +107,7 @@ def read_key(path: Path) -> KeyPair:
     if reason := exposure(path):
         raise TransportError(reason)
     secret = text.removeprefix(_PREFIX)
-    if secret == text or not _KEY.fullmatch(secret):
+    if secret == text or not KEY_PATTERN.fullmatch(secret):
         raise TransportError(
             f"{path} has no secret key in the format of `trimaran keygen`: restore it, or generate a new one"
         )

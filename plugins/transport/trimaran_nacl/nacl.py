@@ -2,7 +2,7 @@
 
 Owns which members are accepted: those with the secret key for a public key that is in a current member's peer URL. So
 adding a member makes its key valid, removing the member also ends its existing links, and a member with two URLs can
-have two keys.
+have two keys. A key in the list of revoked.py is never accepted.
 Source: docs/peer-transports.md.
 """
 
@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Annotated
 
@@ -20,8 +21,10 @@ from trimaran_nacl.handshake import RESPONSE_BYTES, Accepting, Dialing
 from trimaran_nacl.keys import FILE_NAME, SCHEME, check_own, is_known, key_in, members_with, read_key
 from trimaran_nacl.noise import CipherState, NoiseError
 from trimaran_nacl.records import Opener, RecordKind, Sealer
+from trimaran_nacl.revoked import RevokedKeys
 from trimaran_nacl.stream import SecureStream
 from trimaran_support.framing import StreamLink
+from trimaran_support.revocable import RevocableLinks
 from trimaran_support.sockets import SocketTransport
 
 #: The first message usually fits into one read.
@@ -40,9 +43,11 @@ def open_nacl(options: TransportOptions) -> Transport:
     path = Path(chosen) if chosen else options.data_dir / FILE_NAME
     static = read_key(path)
     check_own(path, static.public, options.listen_urls, options.own_urls)
+    revoked, links = RevokedKeys(path.parent, options.log), RevocableLinks(options.log)
 
     async def dialed(stream: trio.SocketStream, url: str, greeting: bytes) -> Link:
         remote_static = _key_to_dial(url)
+        links.add(stream, url, partial(revoked.refusal, remote_static))
         handshake = Dialing(static, remote_static, greeting)
         await stream.send_all(handshake.flight)
         response = await _read_response(stream, url, options, static.public)
@@ -61,6 +66,8 @@ def open_nacl(options: TransportOptions) -> Transport:
 
     async def accepted(stream: trio.SocketStream, remote: str) -> Link:
         def admit(key: bytes) -> None:
+            if reason := revoked.refusal(key):
+                raise NoiseError(reason)
             if not members_with(key, options.known()):
                 raise NoiseError(
                     f"its key {key.hex()} is in no known member's peer URL; if it is to join, add it first"
@@ -74,6 +81,7 @@ def open_nacl(options: TransportOptions) -> Transport:
             sealer, opener, rest = await _confirm(stream, accepting.split(), accepting.rest, remote)
         except NoiseError as error:
             raise LinkError(f"{remote}: {error}") from error
+        links.add(stream, remote, partial(revoked.refusal, accepting.remote_static))
         return StreamLink(
             SecureStream(stream, sealer, opener, _revocation(accepting.remote_static, options)),
             remote,
@@ -83,7 +91,9 @@ def open_nacl(options: TransportOptions) -> Transport:
             received=rest,
         )
 
-    return SocketTransport(options, SCHEME, dialed=dialed, accepted=accepted, before_host=f"{static.public.hex()}@")
+    return SocketTransport(
+        options, SCHEME, dialed=dialed, accepted=accepted, before_host=f"{static.public.hex()}@", task=links.watch
+    )
 
 
 async def _confirm(
@@ -136,8 +146,8 @@ async def _read_response(stream: trio.SocketStream, url: str, options: Transport
                     "peer URL; put it into this member's URL, or use the key file that belongs to that URL"
                 )
             raise LinkError(
-                f"{url} closed the connection: it does not know this member's key (yet), or its own key differs "
-                "from the one in the URL; its log says which"
+                f"{url} closed the connection: it does not know this member's key (yet) or has revoked it, or "
+                "its own key differs from the one in the URL; its log says which"
             )
         response += data
     return response

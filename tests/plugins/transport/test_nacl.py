@@ -15,6 +15,7 @@ import trio.testing
 
 import trimaran_nacl
 from tests.plugins.transport.links import Setup, configured, refused, run, serving
+from trimaran.disk.datadir import in_use
 from trimaran.hooks.loader import PluginError, make_options
 from trimaran.hooks.transport import KnownPeer, Link, LinkError, Transport, TransportError, TransportOptions
 from trimaran_nacl.handshake import Dialing
@@ -22,6 +23,7 @@ from trimaran_nacl.keys import key_in, make_key, members_with, read_key
 from trimaran_nacl.nacl import NaclOptions, open_nacl
 from trimaran_nacl.noise import KeyPair
 from trimaran_nacl.records import RecordKind, Sealer
+from trimaran_nacl.revoked import FILE_NAME, read_revoked_keys
 from trimaran_nacl.stream import LINK_AGE_S_MAX
 
 LISTEN = ["nacl://127.0.0.1:0"]
@@ -234,6 +236,54 @@ def test_a_url_with_the_wrong_key_gets_no_response_and_the_peer_logs_why(cluster
                 assert "no valid key before the @" in await refused(cluster.dialing(), f"nacl://{text}@{address}")
 
     run(test)
+
+
+# --- the file of revoked keys
+
+
+@pytest.mark.parametrize("side", ["accepting", "dialing"])
+def test_a_listed_key_loses_its_idle_links_and_gets_no_new_ones(cluster: Cluster, side: str) -> None:
+    async def test() -> None:
+        own, other = (cluster.one, cluster.two) if side == "accepting" else (cluster.two, cluster.one)
+        (server, member), dialing = cluster.listening(), cluster.dialing()
+        async with serving(server) as links, serving(dialing):
+            ends = await dialing.dial(server.urls[0], b"hello"), await links.receive()
+            (own.folder / FILE_NAME).write_text(other.pair.public.hex())
+            for end in ends:
+                with pytest.raises(LinkError):
+                    await end.receive()
+                await end.aclose()
+            (own.folder / FILE_NAME).write_text("damaged")
+            reported = await refused(dialing, server.urls[0])
+            assert "is revoked by" in (member.refusals[0] if side == "accepting" else reported)
+            (own.folder / FILE_NAME).write_text("ab" * 32)
+            await (await dialing.dial(server.urls[0], b"hello")).aclose()
+
+    run(test)
+
+
+def test_the_list_may_be_missing_or_have_comments_and_windows_line_ends(tmp_path: Path) -> None:
+    path = tmp_path / FILE_NAME
+    assert read_revoked_keys(path) == frozenset()
+    path.write_text(f"# removed\r\n\r\n{'ab' * 32} # m2\r\n {'cd' * 32}", encoding="utf-8-sig")
+    assert read_revoked_keys(path) == {"ab" * 32, "cd" * 32}
+
+
+@pytest.mark.parametrize("damage", [b"ab" * 31, b"AB" * 32, b"\xff", bytes(65), "folder", "dangling link"])
+def test_an_unusable_list_prevents_the_start(cluster: Cluster, damage: bytes | str) -> None:
+    path = cluster.one.folder / FILE_NAME
+    if isinstance(damage, bytes):
+        path.write_bytes(damage)
+    elif damage == "folder":
+        path.mkdir()
+    else:
+        path.symlink_to("missing")
+    with pytest.raises(TransportError, match=FILE_NAME):
+        cluster.listening()
+
+
+def test_the_list_does_not_count_as_data_in_a_data_directory() -> None:
+    assert in_use(["nacl.key", FILE_NAME]) == []
 
 
 # --- a hostile network

@@ -204,7 +204,10 @@ class Peers:
                 nursery.start_soon(transport.serve, self._welcome)
             for peer in self._peers.values():
                 self._begin(peer)
-            await self._send_waiting()
+            try:
+                await self._send_waiting()
+            finally:
+                self._nursery = None
 
     def _begin(self, peer: Peer) -> None:
         """Start to dial the peer, once the nursery and the member exist."""
@@ -323,6 +326,8 @@ class Peers:
             except (ConfigError, PluginError, TransportError) as error:
                 raise LinkError(f"{url} cannot be dialed: {error}") from error
             self._transports[scheme] = transport
+            if self._nursery is not None:  # it also watches the links that it has dialed
+                self._nursery.start_soon(transport.serve, self._welcome)
         return transport
 
     async def dial_member(self, member: int, purpose: Purpose) -> Link:
