@@ -109,8 +109,8 @@ def check_header(header: Mapping[str, Any], method: str) -> Refused | None:
 
 
 def _is_verified(claims: Mapping[str, Any]) -> bool:
-    """Some providers send the string "true" instead of a boolean. Entra ID has `xms_edov`, for a verified domain."""
-    return claims.get("email_verified", claims.get("xms_edov")) in (True, "true")
+    """Some providers send "true" or "1" instead of a boolean. Entra ID has `xms_edov`, for a verified domain."""
+    return claims.get("email_verified", claims.get("xms_edov")) in (True, "true", "1")
 
 
 def _scope(claim: str) -> str:
