@@ -168,3 +168,17 @@ def test_a_user_needs_permission_only_for_the_keys_concerned(server):
         assert trimaran(server, "export", "", user)[:2] == (1, "")
     finally:
         trimaran(server, "auth", "disable", "--user=root:pw")
+
+
+def test_export_of_no_keys_does_not_replace_a_file_that_has_some(server, client, tmp_path):
+    path = tmp_path / "keys.json"
+    client.put("shop/k", b"v")
+    assert [trimaran(server, "export", prefix, str(path)).code for prefix in ("x", "x", "shop/", "shpo/")] == [0, 0, 0, 1]
+    assert ("shop/k" in path.read_text(), list(tmp_path.iterdir())) == (True, [path])
+
+
+def test_import_accepts_a_value_that_fits_only_in_a_plain_put(server, client):
+    keys = {"k" * 1000: "v" * 98_900}
+    assert load(server, keys).code == 0
+    assert load(server, {"k" * 1000: "v" * 100_000}).code == 1
+    assert contents(client) == {key.encode(): value.encode() for key, value in keys.items()}

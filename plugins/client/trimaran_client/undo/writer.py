@@ -145,12 +145,15 @@ class Writer:
             self._ended_lease = batch[0].lease
             await self._write_batch(batch)
         elif is_too_large(error):
-            self.skip(batch[0], SkipReason.TOO_LARGE)
+            await self._too_large(batch[0])
         else:
             self.first_rejection = self.first_rejection or error
             rejections = (*self._result.rejections, (batch[0].key, error.text))
             self._result = replace(self._result, rejections=rejections[:_SKIPPED_LISTED_MAX])
             self.skip(batch[0], SkipReason.REJECTED)
+
+    async def _too_large(self, step: RevertStep) -> None:
+        self.skip(step, SkipReason.TOO_LARGE)
 
     def _without_deleted(self, batch: list[RevertStep]) -> list[RevertStep]:
         deleted = set() if self._deletions is None else self._deletions.keys
@@ -199,6 +202,24 @@ class Writer:
             else:
                 self.skip(step, SkipReason.CHANGED)
         return unchanged
+
+
+class ImportWriter(Writer):
+    """The exception to the invariant: a value that fits only in a plain put is written after a separate comparison."""
+
+    async def _too_large(self, step: RevertStep) -> None:
+        found = await self._backend.range(Get(step.key, keys_only=True))
+        if step.mod_revision != (found.kvs[0].mod_revision if found.kvs else 0):
+            self.skip(step, SkipReason.CHANGED)
+            return
+        try:
+            result = await self._backend.put(Put(step.key, step.value))
+        except ApiError as error:
+            if not await self._is_refusal(error):
+                raise
+            await (super()._too_large(step) if is_too_large(error) else self._refused([step], error))
+        else:
+            await self._written([step], result.revision)
 
 
 def _transaction(batch: Sequence[RevertStep]) -> Txn:

@@ -13,11 +13,12 @@ import click
 
 from trimaran.api.keyrange import prefix_range
 from trimaran_cli.ctl import export_format
-from trimaran_cli.ctl.exits import Failed, bad_args
+from trimaran_cli.ctl.exits import EXIT_ERROR, Failed, bad_args
 from trimaran_cli.ctl.flags import Settings, command
+from trimaran_cli.ctl.json_reader import JsonReader
 from trimaran_cli.ctl.pinned import at_option, rev_option, run_pinned
 from trimaran_cli.ctl.printer import unsupported
-from trimaran_cli.ctl.printer_keys import counted
+from trimaran_cli.ctl.printer_keys import counted, printable
 from trimaran_cli.ctl.progress import counting
 from trimaran_cli.ctl.ranges import key_bytes
 from trimaran_cli.interrupts import unwinding_on_signals
@@ -43,7 +44,12 @@ def export(settings: Settings, words: tuple[str, ...], rev: int | None, at: str 
     prefix, name = key_bytes(words[0]), words[1] if len(words) > 1 else "-"
     try:
         with unwinding_on_signals(), _output(name) as file:
-            summary = run_pinned(settings, rev, at, lambda client, revision: _write(client, prefix, revision, file))
+            count, summary = run_pinned(
+                settings, rev, at, lambda client, revision: _write(client, prefix, revision, file)
+            )
+            if not count and name != "-" and _has_keys(Path(expand_home(name))):
+                step = "check the prefix; to export no keys, delete the file first"
+                raise Failed(f"no key begins with {printable(prefix)}, so {name} was not replaced", EXIT_ERROR, step)
     except BrokenPipeError:
         raise
     except OSError as error:
@@ -51,8 +57,8 @@ def export(settings: Settings, words: tuple[str, ...], rev: int | None, at: str 
     click.echo(summary, err=True)
 
 
-async def _write(client: Client, prefix: bytes, revision: int, file: IO[bytes]) -> str:
-    """Returns the summary."""
+async def _write(client: Client, prefix: bytes, revision: int, file: IO[bytes]) -> tuple[int, str]:
+    """Returns the number of keys, and the summary."""
     pages = Pages(client.backend, prefix_range(prefix), revision=revision)
     page = await pages.next_page()
     pages.revision = revision or pages.store_revision
@@ -70,7 +76,22 @@ async def _write(client: Client, prefix: bytes, revision: int, file: IO[bytes]) 
     file.write(export_format.TAIL)
     file.flush()
     note = f" {counted(leased)} had a lease: import skips such keys, except with --without-lease." if leased else ""
-    return f"Exported {counted(count)} at revision {pages.revision}.{note}"
+    return count, f"Exported {counted(count)} at revision {pages.revision}.{note}"
+
+
+def _has_keys(path: Path) -> bool:
+    """Whether replacing it would lose anything."""
+    if _is_stream(path) or not (path.exists() and path.stat().st_size):
+        return False
+    with path.open("rb") as file:
+        try:
+            return any(export_format.read_keys(JsonReader(file)))
+        except ValueError:  # it may be an export with a typo
+            return True
+
+
+def _is_stream(path: Path) -> bool:
+    return path.exists() and (not path.is_file() or path.parent in (Path("/dev"), Path("/dev/fd")))
 
 
 @contextmanager
@@ -78,7 +99,7 @@ def _output(name: str) -> Iterator[IO[bytes]]:
     path = Path(expand_home(name))
     if name == "-":
         yield sys.stdout.buffer
-    elif path.exists() and (not path.is_file() or path.parent in (Path("/dev"), Path("/dev/fd"))):
+    elif _is_stream(path):
         with path.open("ab") as file:  # a rename would replace a device, a named pipe, or the file behind /dev/stdout
             yield file
     else:

@@ -21,7 +21,7 @@ from trimaran_cli.ctl.progress import counting
 from trimaran_cli.ctl.session import for_stored_values, next_step, run, text_of, until_signal
 from trimaran_client.client import Client
 from trimaran_client.undo.steps import RevertAction
-from trimaran_client.undo.writer import RevertResult, Writer
+from trimaran_client.undo.writer import ImportWriter, RevertResult
 
 _AGAIN: Final = "to finish, run the command again"
 
@@ -86,7 +86,7 @@ async def _write(settings: Settings, client: Client, plan: ImportPlan) -> None:
         result = latest
         progress(result.written + result.skipped)
 
-    writer = Writer(client.backend, report, None, without_lease=False)
+    writer = ImportWriter(client.backend, report, None, without_lease=False)
     try:
         with counting("keys written", plan.writes) as progress:
             for page in plan.pages():
