@@ -1,6 +1,6 @@
 """What a member tells `trimaran doctor` about itself: measurements and settings. checkup/ has the rules.
 
-Runs on the member's thread. It reads the certificate files, as a new TLS connection does, and no other file.
+Runs on the member's thread. It reads the certificate files, as a new TLS connection does, and those of member_files.py.
 Invariant: of a setting that can hold a secret, such as a plugin's option or a URL, only the presence is reported.
 """
 
@@ -13,6 +13,7 @@ from typing import Any, Final
 from urllib.parse import urlsplit
 
 from trimaran.hooks.activity import Activity
+from trimaran_diagnostics.member_files import summarize
 from trimaran_support.tls_files import TlsFileError, read_file
 
 #: A line of /metrics: name, labels and value.
@@ -93,6 +94,7 @@ def describe(activity: Activity, history: CounterHistory | None = None) -> dict[
         "backup_interval_s": _backup_interval_s(activity),
         "listeners": [*_client_listeners(activity), *_peer_listeners(activity)],
         "certificates": [_certificate(flag, path) for flag, path in _certificate_files(activity) if path],
+        "files": summarize(config),
     }
 
 

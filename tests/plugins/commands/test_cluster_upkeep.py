@@ -239,7 +239,7 @@ def test_folder_that_has_missed_a_revocation_is_reported_and_not_copied(prod, co
     assert ("and ca.crl" in warning) == (command == "remove-user")
     deployment = Deployment(prod)
     with pytest.raises(ClickException, match="m1 and m2 differ"):
-        _add(deployment, Mock(), _placed(deployment, "m3", "127.0.0.1", None), dry_run=True)
+        _add(deployment, Mock(members=list), _placed(deployment, "m3", "127.0.0.1", None), dry_run=True)
     assert "differ" not in cli("cluster", command, prod, "ada", *flags)
 
 
@@ -281,7 +281,7 @@ def test_renewal_keeps_the_rest_of_a_file(prod, appended):
     cli("cluster", "renew", prod)
     assert serial_number(path) != old
     assert path.read_text().endswith(f"-\n{rest}")
-    assert not any(b"PRIVATE" in each for each in files(prod / "ca/issued").values())
+    assert "PRIVATE" not in (prod / "issued.pem").read_text()
 
 
 def test_certificate_in_use_is_renewed_or_reported(prod):

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import click
 
 from trimaran_cli.checkup import report
+from trimaran_cli.checkup.directory import DIRECTORY, check_directory
 from trimaran_cli.checkup.survey import Survey
 from trimaran_cli.checkup.visits import client_for, visiting
 from trimaran_cli.ctl.exits import EXIT_ERROR, bad_args
@@ -14,9 +17,11 @@ from trimaran_cli.ctl.session import run_trio
 from trimaran_diagnostics.checkup.facts import Facts
 from trimaran_diagnostics.checkup.rules import CHECKS, examine
 
+_CHECKS = (*CHECKS, DIRECTORY)
+
 
 @command("doctor")
-@click.option("--skip", default="", metavar="CHECKS", help=f"Comma-separated checks to omit: {', '.join(CHECKS)}.")
+@click.option("--skip", default="", metavar="CHECKS", help=f"Comma-separated checks to omit: {', '.join(_CHECKS)}.")
 def doctor(settings: Settings, words: tuple[str, ...], skip: str) -> None:
     """Check the cluster and list its problems, worst first, each with the evidence and the next step.
 
@@ -26,12 +31,16 @@ def doctor(settings: Settings, words: tuple[str, ...], skip: str) -> None:
     if words:
         bad_args("doctor command accepts no arguments")
     skipped = [each.strip() for each in skip.split(",") if each.strip()]
-    if unknown := [each for each in skipped if each not in CHECKS]:
-        bad_args(f"--skip has the unknown check {unknown[0]!r}; the checks are {', '.join(CHECKS)}")
+    if unknown := [each for each in skipped if each not in _CHECKS]:
+        bad_args(f"--skip has the unknown check {unknown[0]!r}; the checks are {', '.join(_CHECKS)}")
     if settings.write_out not in ("simple", "json"):
         raise unsupported(settings.write_out)
     facts = _facts(settings)
     findings = examine(facts, skipped)
+    if DIRECTORY not in skipped:
+        found, unchecked = check_directory(settings, facts)
+        findings = sorted(findings + [(DIRECTORY, each) for each in found], key=lambda each: each[1].severity)
+        facts = replace(facts, unchecked=[*facts.unchecked, *unchecked])
     emit([report.as_json(facts, findings)] if settings.write_out == "json" else report.as_lines(facts, findings))
     if findings:
         click.get_current_context().exit(EXIT_ERROR)

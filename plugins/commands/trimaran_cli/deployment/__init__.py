@@ -7,8 +7,12 @@ directory.py     writes a new directory, and finds the members in one
 existing.py      reads an existing directory
 composing.py     selects the plugins of a new cluster, and tries them
 changes.py       announces the steps of a command, and takes them
-credentials.py   finds, renews and revokes the certificates in a directory
-live.py          changes the members of the running cluster
+issued.py        finds certificates, and records those that were issued
+credentials.py   renews and revokes them
+inheriting.py    the settings that a new member takes from another
+differences.py   how a directory differs from its running cluster
+live.py          reads and changes the members of the running cluster
+comparison.py    makes that comparison, for the commands and `doctor`
 child.py         the program of one member's process
 waiting.py       why a member is not ready, from its log
 runner.py        starts, watches and stops those processes

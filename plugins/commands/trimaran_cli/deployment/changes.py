@@ -23,6 +23,7 @@ from trimaran_cli.deployment.directory import read_text, shell_word
 from trimaran_cli.deployment.existing import Deployment, MemberFolder, read_toml
 from trimaran_cli.deployment.plan import CONFIG_FILE, REMOVED_FOLDER
 from trimaran_cli.values import UserPath
+from trimaran_diagnostics.member_files import REVOKED_KEYS_FILE
 from trimaran_settings.config_file import REMOVAL_MARK
 from trimaran_support.key_files import write_private
 from trimaran_tools.snapshot_file import RestoreError
@@ -101,6 +102,7 @@ class Changes:
                     [
                         "This takes effect once you copy the files to the members' folders, replacing any edits there:",
                         *copies,
+                        "`trimaran doctor` shows whether they have arrived.",
                     ]
                 )
             )
@@ -130,7 +132,8 @@ def write_all(files: Mapping[Path, str]) -> None:
     for path, text in files.items():
         make_dirs(path.parent)
         # A user who reads a CA's certificate must be able to read its first revocation list.
-        like = path.with_suffix(".crt") if path.suffix == ".crl" and not path.exists() else path
+        is_list = path.suffix == ".crl" or path.name == REVOKED_KEYS_FILE
+        like = path.with_name("ca.crt") if is_list and not path.exists() else path
         write_private(path.resolve(), text.encode(errors="surrogateescape"), like=like if like.exists() else None)
 
 

@@ -9,13 +9,12 @@ from __future__ import annotations
 import json
 import secrets
 import shlex
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
 import tomlkit
-from cryptography import x509
 
 from trimaran.hooks.transport import ALIASES, TransportPlugin
 from trimaran_cli.deployment.certificates import CERTIFICATE_DAYS, CLIENT, SERVER, Authority, Credential
@@ -23,7 +22,7 @@ from trimaran_cli.deployment.directory import read_text
 from trimaran_cli.deployment.plan import (
     CA_FOLDER,
     CONFIG_FILE,
-    ISSUED_FOLDER,
+    ISSUED_FILE,
     LOOPBACK,
     PROFILE,
     Composition,
@@ -98,18 +97,10 @@ def cluster_files(directory: Path, members: Sequence[Member], chosen: Compositio
     for each in members:
         keys, public_key = own_keys(each, clients, peers, transport)
         files |= keys | {each.folder / name: text for name, text in common.items()}
-        files |= records(peer_certificates(keys))
         tables[each.name] = member_table(each, transport, public_key)
+    files[ISSUED_FILE] = "".join([files[PROFILE.parent / "root.crt"], *peer_certificates(files)])
     chosen = replace(chosen, plugin_options=options)
     return files | {each.folder / CONFIG_FILE: _configuration(each.name, tables, token, chosen) for each in members}
-
-
-def records(certificates: Iterable[str]) -> dict[Path, str]:
-    """Copies, with which the certificates can be revoked after their folders are lost."""
-    return {
-        ISSUED_FOLDER / f"{x509.load_pem_x509_certificate(each.encode()).serial_number:x}.crt": each
-        for each in certificates
-    }
 
 
 def peer_certificates(keys: dict[Path, str]) -> list[str]:

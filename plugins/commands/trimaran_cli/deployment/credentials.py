@@ -1,30 +1,32 @@
-"""The certificates in a cluster's directory: finds, renews and revokes them.
-
-Invariant: a copy of each certificate is in `ca/issued` before it is handed out or replaced, so that all certificates of a
-name can be revoked, wherever they are.
-"""
+"""Renews and revokes the certificates in a cluster's directory."""
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
-from functools import partial
+from functools import cached_property, partial
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 from urllib.parse import urlsplit
 
 import click
 from cryptography import x509
-from cryptography.x509.oid import NameOID
 
-from trimaran_cli.deployment.certificates import CERTIFICATE_DAYS, CLIENT, Authority, Credential, is_valid_for
+from trimaran_cli.deployment.certificates import CERTIFICATE_DAYS, Authority, Credential, is_valid_for
 from trimaran_cli.deployment.changes import Changes, write_all
-from trimaran_cli.deployment.contents import records
 from trimaran_cli.deployment.directory import read_text
 from trimaran_cli.deployment.existing import Deployment, MemberFolder
-from trimaran_cli.deployment.plan import CA_FOLDER, HOSTS_FOLDER, ISSUED_FOLDER, REMOVED_FOLDER, USERS_FOLDER
+from trimaran_cli.deployment.issued import certificates_in, holder_of, lists_in, newest_by_holder, record_text, recorded
+from trimaran_cli.deployment.plan import (
+    CA_FOLDER,
+    HOSTS_FOLDER,
+    ISSUED_FILE,
+    PROFILE,
+    REMOVED_FOLDER,
+    USERS_FOLDER,
+    parse_name,
+)
 from trimaran_settings.config_file import CONFIG_DIR
 
 
@@ -55,14 +57,15 @@ class Credentials:
             self.authority = Authority(Credential(*(read_text(stem.with_suffix(each)) for each in (".crt", ".key"))))
         except (OSError, ValueError, TypeError) as error:
             raise click.ClickException(f"this command needs the CA, {stem}.crt and {stem}.key: {error}") from error
-        lists = [each for path in self._lists(deployment.members) for _, each in _lists_in(path)]
+        lists = [each for path in self._lists(deployment.members) for _, each in lists_in(path)]
         self._revoked = {each.serial_number for revoked in filter(self.authority.has_signed, lists) for each in revoked}
+        self._recorded = list(filter(self.authority.has_issued, recorded(deployment.directory).values()))
 
     def _lists(self, members: Iterable[MemberFolder]) -> list[Path]:
         return [each.folder / f"{self._side.stem}.crl" for each in members]
 
     def _lists_of_others(self, path: Path) -> str:
-        return "".join(f"{text}\n" for text, each in _lists_in(path) if not self.authority.has_signed(each))
+        return "".join(f"{text}\n" for text, each in lists_in(path) if not self.authority.has_signed(each))
 
     def _found(self, *others: Path) -> Iterator[tuple[Path, str, x509.Certificate]]:
         """Each with its file and its text. Also those that were issued by hand."""
@@ -70,7 +73,7 @@ class Credentials:
         for pattern in (".", "*", HOSTS_FOLDER / "*", USERS_FOLDER / "*", *others):
             paths.update(self._deployment.directory.glob(f"{pattern}/*.crt"))
         for path in sorted(paths):
-            for text, certificate in _certificates_in(path):
+            for text, certificate in certificates_in(path):
                 if self.authority.has_issued(certificate):
                     yield path, text, certificate
 
@@ -85,14 +88,17 @@ class Credentials:
         return path.exists() and x509.load_pem_x509_certificate(path.read_bytes()).serial_number in self._revoked
 
     def record(self, changes: Changes, certificates: Iterable[str]) -> None:
-        files = {self._deployment.directory / path: text for path, text in records(certificates).items()}
-        changes.step(f"record the certificates in {ISSUED_FOLDER}", lambda: write_all(files))
+        directory, new = self._deployment.directory, list(certificates)
+        changes.step(
+            f"record the certificates in {ISSUED_FILE}",
+            lambda: write_all({directory / ISSUED_FILE: record_text([*recorded(directory), *new])}),
+        )
         self._warn_if_untrusted(changes)
 
     def _warn_if_untrusted(self, changes: Changes) -> None:
         key = self.authority.certificate.public_key()
         for path in filter(self._is_here, self._configured(self._side.trusted)):
-            if all(each.public_key() != key for _, each in _certificates_in(path)):
+            if all(each.public_key() != key for _, each in certificates_in(path)):
                 changes.notes.append(
                     f"Warning: {changes.shown(path)} lacks {CA_FOLDER / self._side.stem}.crt, so its member rejects the "
                     "certificates that are issued here. Append it, or put the cluster's own CA back."
@@ -108,20 +114,51 @@ class Credentials:
             if is_due and old.serial_number not in self._revoked:
                 new = renewed.setdefault(text, self.authority.renew(old))
                 files[path] = (files.get(path) or changes.text_of(path)).replace(text, new.rstrip())
-        self.record(changes, [*(f"{text}\n" for text in renewed), *renewed.values()])
-        changes.write(files, "renew")
+        absent = self._renew_absent(changes) if self._side is CLIENTS else {}
+        self.record(changes, [*renewed, *renewed.values(), *absent.values()])
+        changes.write(files | absent, "renew")
         changes.notes.extend(
             f"Warning: {changes.shown(path)} was not renewed: it is not here, is revoked, or was not issued by "
             f"{CA_FOLDER / self._side.stem}.crt. Replace it before it expires."
-            for path in self._configured(*self._side.presented)
+            for path in (*self._configured(*self._side.presented), *self._in_profiles())
             if path not in files
         )
         for member in self._deployment.members:
             if (served := member.path(self._side.presented[0])) and served in files:
                 self._warn_if_moved(changes, member, served)
 
+    def _in_profiles(self) -> list[Path]:
+        patterns = (PROFILE.parent, USERS_FOLDER / "*") if self._side is CLIENTS else ()
+        found = (path for each in patterns for path in self._deployment.directory.glob(f"{each}/*.crt"))
+        return sorted(path for path in found if path.name != "ca.crt")
+
+    def _renew_absent(self, changes: Changes) -> dict[Path, str]:
+        """For users whose folders were given away. A renewal needs no private key."""
+        here = [each for _, _, each in self._found() if each.serial_number not in self._revoked]
+        valid, files = [each for each in self._recorded if each.serial_number not in self._revoked], {}
+        present = set(map(holder_of, here))
+        for name, newest in newest_by_holder(valid).items():
+            if name not in present:
+                with suppress(ValueError):  # it was issued by hand, for a name that is no file name
+                    files[loose_certificate(self._deployment, parse_name(name))] = self.authority.renew(newest)
+                    here.append(newest)
+        keys, now = [each.public_key() for each in here], datetime.now(UTC)
+        left_out = (each for each in valid if each.not_valid_after_utc > now and each.public_key() not in keys)
+        changes.notes.extend(
+            f"Warning: a certificate of {name} was not renewed, because it is not here. It expires on "
+            f"{each.not_valid_after_utc:%Y-%m-%d}. If it is in use, copy it to {self._deployment.directory}, and repeat this."
+            for name, each in newest_by_holder(left_out).items()
+        )
+        changes.notes.extend(
+            f"Give {changes.shown(path)} to {path.stem}, to replace the file of that name."
+            for path in sorted(
+                {*files, *filter(Path.is_file, self._deployment.directory.glob(f"{USERS_FOLDER}/*.crt"))}
+            )
+        )
+        return files
+
     def _warn_if_moved(self, changes: Changes, member: MemberFolder, path: Path) -> None:
-        config, (_, certificate) = member.config, next(_certificates_in(path))
+        config, (_, certificate) = member.config, next(certificates_in(path))
         urls = config.initial_advertise_peer_urls if self._side is PEERS else config.advertise_client_urls
         changes.notes.extend(
             f"Warning: {changes.shown(path)} is not valid for {host}, and a renewal keeps its host names. "
@@ -132,16 +169,31 @@ class Credentials:
 
     def serial_numbers_of(self, name: str) -> set[int]:
         """Those of the certificates with which this user or member can connect."""
-        return {
-            each.serial_number
-            for _, _, each in self._found(ISSUED_FOLDER, REMOVED_FOLDER / "*")
-            if _identifies(each, name)
-        }
+        return {each.serial_number for each in self._known if holder_of(each) == name}
+
+    @cached_property
+    def _known(self) -> list[x509.Certificate]:
+        return [*self._recorded, *(each for _, _, each in self._found(REMOVED_FOLDER / "*"))]
+
+    def holders(self) -> set[str]:
+        """The names that have a certificate which is not revoked."""
+        return set(newest_by_holder(each for each in self._known if each.serial_number not in self._revoked))
+
+    def _warn_if_unrecorded(self, changes: Changes, name: str) -> None:
+        """A certificate that is as old as the CA has no predecessor."""
+        first_at = self.authority.certificate.not_valid_before_utc + timedelta(minutes=1)
+        unrecorded = set(self._known) - set(self._recorded)
+        if any(holder_of(each) == name and each.not_valid_before_utc > first_at for each in unrecorded):
+            changes.notes.append(
+                f"Warning: {ISSUED_FILE} lacks a certificate of {name}, so it may lack earlier ones, which stay valid. "
+                f"Copy any to {self._deployment.directory} and repeat this, or do not use the name again."
+            )
 
     def revoke(self, changes: Changes, name: str, members: Sequence[MemberFolder]) -> None:
         """`members` get the new list."""
         setting, lists = self._side.setting, self._lists(members)
         key, revoked = setting.replace("_", "-"), self._revoked | self.serial_numbers_of(name)
+        self._warn_if_unrecorded(changes, name)
         text = self.authority.revocation_list(revoked)
         changes.write({path: text + self._lists_of_others(path) for path in lists}, f"revoke {name}'s certificates")
         # Files from before 0.5 lack the setting, unless an earlier command, which may have been interrupted, has added it.
@@ -154,32 +206,11 @@ class Credentials:
             changes.notes.append(f"Warning: {key} names your own list. Append {lists[0]} to it.")
 
 
-def _pem_blocks(path: Path, label: str) -> list[str]:
-    return re.findall(f"-----BEGIN {label}-----[^-]+-----END {label}-----", read_text(path)) if path.exists() else []
-
-
-def _certificates_in(path: Path) -> Iterator[tuple[str, x509.Certificate]]:
-    """The file may also have a chain, other CAs or a key."""
-    for text in _pem_blocks(path, "CERTIFICATE"):
-        with suppress(ValueError):
-            yield text, x509.load_pem_x509_certificate(text.encode())
-
-
-def _lists_in(path: Path) -> list[tuple[str, x509.CertificateRevocationList]]:
-    """Raises ValueError for a damaged file, whose revocations must not be dropped."""
-    blocks = _pem_blocks(path, "X509 CRL")
-    if path.exists() and not blocks:
-        raise ValueError(f"{path} has no revocation list: copy another member's file there")
-    return [(text, x509.load_pem_x509_crl(text.encode())) for text in blocks]
+def loose_certificate(deployment: Deployment, user: str) -> Path:
+    """Where `renew` puts the certificate of a user without a folder."""
+    return deployment.directory / USERS_FOLDER / f"{user}.crt"
 
 
 def _set_file(key: str, name: str, file: Any) -> None:
     """A member whose file has plain relative paths may run a release without the placeholder."""
     file[key] = f"{CONFIG_DIR}/{name}" if CONFIG_DIR in file.get("trusted-ca-file", "") else name
-
-
-def _identifies(certificate: x509.Certificate, name: str) -> bool:
-    with suppress(x509.ExtensionNotFound):
-        if CLIENT not in certificate.extensions.get_extension_for_class(x509.ExtendedKeyUsage).value:
-            return False
-    return any(each.value == name for each in certificate.subject.get_attributes_for_oid(NameOID.COMMON_NAME))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import socket
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import chdir, contextmanager, suppress
 from functools import cached_property
 from pathlib import Path
@@ -20,10 +20,12 @@ from trimaran.disk.datadir import LOCK
 from trimaran.failures import StartupError
 from trimaran.hooks.loader import Plugins
 from trimaran.hooks.order import AwayError
-from trimaran.hooks.transport import TransportPlugin, scheme_of
+from trimaran.hooks.transport import TransportPlugin, canonical, scheme_of
 from trimaran_cli.deployment.directory import members_in, require_complete, require_no_copy
-from trimaran_cli.deployment.plan import CONFIG_FILE, HOSTS_FOLDER, LOG_FILE, PROFILE
+from trimaran_cli.deployment.plan import CONFIG_FILE, HOSTS_FOLDER, LOG_FILE, PROFILE, REMOVED_FOLDER
 from trimaran_client.file_locks import LockFile, is_locked
+from trimaran_client.values_cluster import Member
+from trimaran_nacl import revoked as revoked_keys
 from trimaran_settings.config_file import MARKS, REMOVAL_MARK, RESTORE_MARK, read_config_file
 from trimaran_settings.keywords import resolve
 from trimaran_support.text import text_of
@@ -76,6 +78,14 @@ class MemberFolder:
                 return True
         return False
 
+    def entry_in(self, entries: Iterable[Member]) -> Member | None:
+        """A member that has never started has no name yet."""
+        urls = set(map(canonical, self.config.initial_advertise_peer_urls))
+        for each in entries:
+            if each.name == self.name or (not each.name and urls == set(map(canonical, each.peer_urls))):
+                return each
+        return None
+
     def path(self, setting: str) -> Path | None:
         return self.folder / self.values[setting] if self.values[setting] else None
 
@@ -100,6 +110,15 @@ class Deployment:
             for name in read_toml(each.file).get("members", ())
             if REMOVAL_MARK not in each.marks and not self.member(name)
         }
+
+    @cached_property
+    def removed(self) -> list[MemberFolder]:
+        """The newest first. The file of a member that was removed long ago may no longer be valid."""
+        found = []
+        for path in sorted(self.directory.glob(f"{REMOVED_FOLDER}/*/{CONFIG_FILE}"), reverse=True):
+            with suppress(ValueError, StartupError):
+                found.append(MemberFolder(path.parent))
+        return found
 
     @property
     def listed(self) -> list[MemberFolder]:
@@ -130,7 +149,9 @@ class Deployment:
 
 def _access_rules(member: MemberFolder) -> dict[str, object]:
     """An unreadable file counts as empty: the commands that need it report the error."""
-    rules: dict[str, object] = dict.fromkeys(("their policy", *_REVOCATION_LISTS))
+    rules: dict[str, object] = dict.fromkeys(("their policy", revoked_keys.FILE_NAME, *_REVOCATION_LISTS))
+    with suppress(StartupError):
+        rules[revoked_keys.FILE_NAME] = revoked_keys.read_revoked_keys(member.folder / revoked_keys.FILE_NAME)
     with suppress(OSError, click.ClickException):
         rules["their policy"] = (path := member.path("policy_file")) and read_toml(path).unwrap()
     for name in _REVOCATION_LISTS:

@@ -1,17 +1,19 @@
-"""Changes the members of the running cluster, as root. Each change can be repeated."""
+"""Reads and changes the members of the running cluster, as root. Each change can be repeated."""
 
 from __future__ import annotations
 
+import json
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import Final
 
 import click
 
 from trimaran import connect_blocking
+from trimaran.api import messages as pb
 from trimaran.api.errors import ApiError, PermissionDenied
-from trimaran.hooks.transport import canonical
+from trimaran_cli.deployment.differences import LiveState
 from trimaran_cli.deployment.existing import Deployment, MemberFolder
 from trimaran_cli.deployment.plan import PROFILE
 from trimaran_client.blocking.opening import BlockingRemoteClient
@@ -26,12 +28,18 @@ class LiveCluster:
         self._client = client
 
     def entry_of(self, member: MemberFolder) -> Member | None:
-        """One that has never started has no name yet."""
-        urls = set(map(canonical, member.config.initial_advertise_peer_urls))
-        for each in self._client.cluster.members():
-            if each.name == member.name or (not each.name and urls == set(map(canonical, each.peer_urls))):
-                return each
-        return None
+        return member.entry_in(self.members())
+
+    def members(self) -> Sequence[Member]:
+        return self._client.cluster.members()
+
+    def state(self) -> LiveState:
+        """Raises ApiError without a quorum."""
+        members, files = self.members(), {}
+        with suppress(ApiError):  # the caller reports the members that are missing
+            described = pb.DescribeResponse.FromString(self._client.backend.call("/trimaran.Diagnostics/Describe", b""))
+            files = {each.member_id: json.loads(each.json).get("files") for each in described.descriptions}
+        return LiveState(members, {member_id: summary for member_id, summary in files.items() if summary})
 
     def is_serving(self, member: MemberFolder) -> bool:
         """Whether it is a voter that knows its leader. Raises ApiError if the cluster does not respond."""
@@ -49,13 +57,15 @@ class LiveCluster:
         wait_until(lambda: not (entry := self.entry_of(member)) or self._client.cluster.remove(entry.id), "the cluster")
 
 
+def connect_as_root(deployment: Deployment, endpoints: Sequence[str]) -> BlockingRemoteClient:
+    ca, cert, key = (deployment.directory / PROFILE.parent / name for name in ("ca.crt", "root.crt", "root.key"))
+    return connect_blocking(endpoints, ca_file=ca, cert_file=cert, key_file=key, dial_timeout_s=2, timeout_s=10)
+
+
 @contextmanager
 def connected(deployment: Deployment) -> Iterator[LiveCluster]:
-    ca, cert, key = (deployment.directory / PROFILE.parent / name for name in ("ca.crt", "root.crt", "root.key"))
     click.echo("Connecting to the cluster.", err=True)
-    with connect_blocking(
-        deployment.endpoints, ca_file=ca, cert_file=cert, key_file=key, dial_timeout_s=2, timeout_s=10
-    ) as client:
+    with connect_as_root(deployment, deployment.endpoints) as client:
         try:
             client.cluster.members()
         except ApiError as error:

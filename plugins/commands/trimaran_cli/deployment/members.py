@@ -16,15 +16,18 @@ import click
 
 from trimaran_cli.deployment.changes import Changes, directory_argument, dry_run_flag, mark, scp_target, write_all
 from trimaran_cli.deployment.commands import require_free_ports
+from trimaran_cli.deployment.comparison import compared
 from trimaran_cli.deployment.contents import endpoints_line, member_table, own_keys, peer_certificates, uses_tls
 from trimaran_cli.deployment.credentials import CLIENTS, PEERS, Credentials
 from trimaran_cli.deployment.directory import INCOMPLETE, read_text, shell_word
-from trimaran_cli.deployment.existing import Deployment, MemberFolder, maintaining, read_toml
+from trimaran_cli.deployment.existing import Deployment, MemberFolder, read_toml
+from trimaran_cli.deployment.inheriting import inherit
 from trimaran_cli.deployment.live import LiveCluster, connected, wait_until
 from trimaran_cli.deployment.plan import (
     CA_FOLDER,
     CONFIG_FILE,
     HOSTS_FOLDER,
+    ISSUED_FILE,
     PROFILE,
     REMOVED_FOLDER,
     RESTORED_FOLDER,
@@ -32,8 +35,12 @@ from trimaran_cli.deployment.plan import (
     Member,
     parse_host,
     parse_name,
+    require_distinct,
 )
 from trimaran_cli.deployment.runner import has_runner
+from trimaran_nacl import revoked
+from trimaran_nacl.keys import SCHEME as NACL
+from trimaran_nacl.keys import key_in
 from trimaran_settings.config_file import REMOVAL_MARK
 
 _RESERVED: Final = (
@@ -41,7 +48,7 @@ _RESERVED: Final = (
     CONFIG_FILE,
     INCOMPLETE,
     str(RESTORED_FOLDER),
-    *map(str, (CA_FOLDER, HOSTS_FOLDER, PROFILE.parent, REMOVED_FOLDER, USERS_FOLDER)),
+    *map(str, (CA_FOLDER, ISSUED_FILE, HOSTS_FOLDER, PROFILE.parent, REMOVED_FOLDER, USERS_FOLDER)),
 )
 #: In a new member's folder: the name of the member that it replaces.
 _REPLACES: Final = "replaces"
@@ -67,7 +74,7 @@ def add_member(directory: Path, name: str, host: str | None, port: int | None, d
 
     It joins as a learner, and votes once it has caught up. On this machine, `trimaran cluster run` starts it.
     """
-    with maintaining(directory) as deployment, connected(deployment) as cluster:
+    with compared(directory) as deployment, connected(deployment) as cluster:
         _add(deployment, cluster, _placed(deployment, name, host, port), dry_run=dry_run)
 
 
@@ -80,7 +87,7 @@ def remove_member(directory: Path, name: str, dry_run: bool) -> None:
 
     Its folder, with its data and keys, moves to DIRECTORY/removed.
     """
-    with maintaining(directory) as deployment, connected(deployment) as cluster:
+    with compared(directory) as deployment, connected(deployment) as cluster:
         _remove(deployment, cluster, _leaving(deployment, name), dry_run=dry_run)
 
 
@@ -98,7 +105,7 @@ def replace_member(directory: Path, old: str, new: str, host: str | None, port: 
     """
     if old == new:
         raise click.UsageError("NEW must be another name; a member that has only lost its data rejoins when it starts")
-    with maintaining(directory) as deployment, connected(deployment) as cluster:
+    with compared(directory) as deployment, connected(deployment) as cluster:
         leaving, joining = _leaving(deployment, old), _placed(deployment, new, host, port)
         record = joining.folder / _REPLACES
         if deployment.member(new) and not (record.exists() and read_text(record) == old):
@@ -117,6 +124,7 @@ def _placed(deployment: Deployment, name: str, host: str | None, port: int | Non
         if host not in (None, begun.host) or port not in (None, begun.ports[0]):
             raise click.ClickException(f"there is already a member {name}, at {begun.client_url}")
         return Member(name, begun.folder, begun.host, begun.ports[0])
+    require_distinct(name, [*_RESERVED, *(each.name for each in deployment.listed)])
     first = deployment.members[0]
     if first.is_remote != (host is not None):
         raise click.UsageError(
@@ -146,6 +154,8 @@ def _add(deployment: Deployment, cluster: LiveCluster, member: Member, *, dry_ru
     others = [each for each in deployment.members if each.name != name]
     if begun and REMOVAL_MARK in begun.marks:
         raise click.ClickException(f"the removal of {name} has not finished: repeat that command first")
+    if not begun:
+        _require_unused(cluster, member)
     table = (
         read_toml(begun.file)["members"][name].unwrap()
         if begun
@@ -159,6 +169,12 @@ def _add(deployment: Deployment, cluster: LiveCluster, member: Member, *, dry_ru
     return dry_run or _wait_for_start(deployment, cluster, MemberFolder(member.folder))
 
 
+def _require_unused(cluster: LiveCluster, member: Member) -> None:
+    """A member that the directory lacks would be mistaken for the new one."""
+    if any(each.name == member.name for each in cluster.members()):
+        raise click.ClickException(f"the cluster already has a member {member.name}: remove it, or choose another name")
+
+
 def _plan_folder(changes: Changes, deployment: Deployment, member: Member, replaces: str) -> dict[str, str]:
     """A copy of another member's settings, with new keys. Returns its table."""
     if disagreement := deployment.disagreement():
@@ -168,14 +184,15 @@ def _plan_folder(changes: Changes, deployment: Deployment, member: Member, repla
     keys, public_key = own_keys(member, Credentials(deployment, CLIENTS).authority, peers, model.transport)
     if peers:
         Credentials(deployment, PEERS).record(changes, peer_certificates(keys))
-    table, file = member_table(member, model.transport, public_key), read_toml(model.file)
+    table, (file, warnings) = member_table(member, model.transport, public_key), inherit(deployment, model, member)
+    changes.notes.extend(f"Warning: check {member.folder / CONFIG_FILE}: {each}." for each in warnings)
     file["name"], file["members"][member.name] = member.name, table
     text = file.as_string()
     keys |= {member.folder / _REPLACES: replaces} if replaces else {}
     named = [
         path
         for path in [model.folder / "ca.crt", *sorted(model.folder.iterdir())]
-        if path.is_file() and path.name in text
+        if path.is_file() and (path.name in text or path.name == revoked.FILE_NAME)
     ]
     shared = [path for path in named if path not in (model.file, model.path("audit_log")) and path.suffix != ".log"]
     files = {member.folder / path.name: read_text(path) for path in shared} | keys | {member.folder / CONFIG_FILE: text}
@@ -202,10 +219,7 @@ def _leaving(deployment: Deployment, name: str) -> MemberFolder:
     """Possibly one whose removal has finished."""
     if member := deployment.member(name) or deployment.lost.get(name):
         return member
-    removed = (
-        MemberFolder(path.parent) for path in deployment.directory.glob(f"{REMOVED_FOLDER}/{name}.*/{CONFIG_FILE}")
-    )
-    if member := next((each for each in removed if each.name == name), None):
+    if member := next((each for each in deployment.removed if each.name == name), None):
         return member
     raise click.ClickException(
         f"there is no member {name}; the members are {', '.join(each.name for each in deployment.members)}"
@@ -217,7 +231,8 @@ def _remove(deployment: Deployment, cluster: LiveCluster, member: MemberFolder, 
     others, is_present = [each for each in deployment.members if each.name != name], deployment.member(name) is not None
     if not dry_run and not (others and any(map(cluster.is_serving, deployment.without(name)))):
         raise click.ClickException(f"{name} cannot be removed, because no other member is serving")
-    if transport and (is_present or member.is_lost):
+    entry = cluster.entry_of(member)
+    if transport and (is_present or member.is_lost or entry):
         changes.step(f"remove {name} from the cluster", partial(cluster.remove, member, deployment.without(name)))
     folder = changes.retire_lost(member) if member.is_lost else member.folder
     if is_present:
@@ -227,6 +242,10 @@ def _remove(deployment: Deployment, cluster: LiveCluster, member: MemberFolder, 
             "" if is_present and has_runner(deployment.directory) else "; stop its service or program"
         )
         changes.step(f"wait for {name} to stop", partial(wait_until, lambda: not member.is_running, what))
+        if transport:  # its service may have restarted it before it was marked
+            changes.step(
+                f"check that {name} has not rejoined", partial(cluster.remove, member, deployment.without(name))
+            )
     if uses_tls(transport) and others:
         (credentials := Credentials(deployment, PEERS)).revoke(changes, name, others)
         if not credentials.serial_numbers_of(name):
@@ -234,6 +253,9 @@ def _remove(deployment: Deployment, cluster: LiveCluster, member: MemberFolder, 
                 f"Warning: {name}'s peer.crt was not found, so it stays valid. If you have a copy, put it in "
                 f"{deployment.directory}, and repeat this."
             )
+    elif transport and transport.name == NACL and all(map(_has_key_in_folder, others)):
+        urls = [*member.config.initial_advertise_peer_urls, *(entry.peer_urls if entry else ())]
+        _revoke_keys(changes, name, urls, others)
     elif transport and transport.keys:
         changes.notes.append(f"Restart the members one at a time: until then, {name}'s key can join again.")
     changes.edit([each.file for each in others], lambda file: file["members"].pop(name, None), f"unlist {name}")
@@ -245,7 +267,25 @@ def _remove(deployment: Deployment, cluster: LiveCluster, member: MemberFolder, 
         changes.notes.append(
             f"If {name} was compromised, also change any database password or encryption key that it had."
         )
+    if transport and deployment.members[0].is_remote:
+        changes.notes.append(
+            f"Until the files are copied, {name} can rejoin. If you copy them later, first repeat this."
+        )
     changes.apply(dry_run=dry_run)
+    if entry and not (transport or is_present or member.is_lost or dry_run) and member.is_listening:
+        raise click.ClickException(f"{name} is still a member: stop it, or change the database's password")
+
+
+def _has_key_in_folder(member: MemberFolder) -> bool:
+    """The transport reads its revocations from the folder of its key."""
+    return (member.folder / "nacl.key").exists()
+
+
+def _revoke_keys(changes: Changes, name: str, urls: Sequence[str], members: Sequence[MemberFolder]) -> None:
+    paths = [each.folder / revoked.FILE_NAME for each in members]
+    keys = {key.hex() for url in urls if (key := key_in(url))}.union(*map(revoked.read_revoked_keys, paths))
+    changes.write(dict.fromkeys(paths, "".join(f"{key}\n" for key in sorted(keys))), f"revoke {name}'s key")
+    changes.notes.append(f"Restart any member that runs a release before 0.6: until then, it accepts {name}'s key.")
 
 
 def stopping_advice(member: MemberFolder, retired: Path) -> str:

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from ipaddress import ip_address
 from pathlib import Path
 from typing import Any, Final
+from unicodedata import normalize
 
 from trimaran.hooks.transport import TransportPlugin
 from trimaran_support.sockets import address_of
@@ -15,6 +16,9 @@ from trimaran_support.sockets import address_of
 CONFIG_FILE: Final = "member.toml"
 PROFILE: Final = Path("client/env")
 CA_FOLDER: Final = Path("ca")
+#: Outside the CA's folder, which may be a temporary copy.
+ISSUED_FILE: Final = Path("issued.pem")
+#: Where 0.5 recorded them.
 ISSUED_FOLDER: Final = CA_FOLDER / "issued"
 #: Holds the folders of members that run on other machines, so that `cluster run` does not start them here.
 HOSTS_FOLDER: Final = Path("hosts")
@@ -87,6 +91,13 @@ def parse_name(text: str) -> str:
     if not re.fullmatch(r"\w[\w.@+-]*", text) or len(text.encode()) > 64:  # the limit of a certificate's common name
         raise ValueError(f"{text!r} is not a valid name: use up to 64 letters, digits and the characters _.@+-")
     return text
+
+
+def require_distinct(name: str, others: Iterable[str]) -> None:
+    """Raises ValueError if some file systems, such as that of macOS, would confuse it with another name."""
+    for other in others:
+        if other != name and normalize("NFD", other).casefold() == normalize("NFD", name).casefold():
+            raise ValueError(f"{name} differs from {other} only in case or encoding: choose another name")
 
 
 def parse_host(text: str) -> str:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -12,11 +13,13 @@ import tomlkit
 
 from trimaran_cli.deployment.certificates import CLIENT
 from trimaran_cli.deployment.changes import Changes, directory_argument, dry_run_flag
+from trimaran_cli.deployment.comparison import compared
 from trimaran_cli.deployment.contents import pair, profile, uses_tls
-from trimaran_cli.deployment.credentials import CLIENTS, PEERS, Credentials
+from trimaran_cli.deployment.credentials import CLIENTS, PEERS, Credentials, loose_certificate
 from trimaran_cli.deployment.directory import shell_word
-from trimaran_cli.deployment.existing import Deployment, maintaining
-from trimaran_cli.deployment.plan import PROFILE, USERS_FOLDER, parse_name
+from trimaran_cli.deployment.existing import Deployment
+from trimaran_cli.deployment.issued import certificates_in, holder_of
+from trimaran_cli.deployment.plan import PROFILE, USERS_FOLDER, parse_name, require_distinct
 from trimaran_policy.roles import parse
 
 
@@ -44,9 +47,9 @@ def add_user(
     """
     if role is not None and (prefixes or read_only):
         raise click.UsageError("--role cannot be combined with --prefix or --read-only")
-    with maintaining(directory) as deployment:
-        changes, folder = Changes(deployment), deployment.directory / USERS_FOLDER / name
-        _plan_profile(changes, deployment, folder)
+    with compared(directory) as deployment:
+        changes, folder = Changes(deployment), _folder_of(deployment, name)
+        _plan_profile(changes, deployment, name)
         policies, held = _policies(deployment, name)
         if role is not None:
             changes.edit(policies, partial(_join_role, name, role), f"give {name} the role {role}")
@@ -62,23 +65,49 @@ def add_user(
         changes.apply(dry_run=dry_run)
 
 
-def _plan_profile(changes: Changes, deployment: Deployment, folder: Path) -> None:
-    credentials, name = Credentials(deployment, CLIENTS), folder.name
+def _folder_of(deployment: Deployment, name: str) -> Path:
+    """On a file system that ignores case, the path may lead to another user's folder."""
+    if name == "root":
+        return deployment.directory / PROFILE.parent
+    folder = deployment.directory / USERS_FOLDER / name
+    require_distinct(name, (holder_of(each) or "" for _, each in certificates_in(folder / f"{name}.crt")))
+    return folder
+
+
+def _plan_profile(changes: Changes, deployment: Deployment, name: str, *, rekey: bool = False) -> None:
+    credentials, folder = Credentials(deployment, CLIENTS), _folder_of(deployment, name)
+    certificate, holders = folder / f"{name}.crt", credentials.holders()
     files = {
         folder / "ca.crt": credentials.authority.own.certificate,
         folder / PROFILE.name: profile(folder, name, deployment.endpoints),
     }
-    if credentials.is_revoked(certificate := folder / f"{name}.crt"):
+    if rekey:
+        if name not in holders | {"root"}:
+            raise click.ClickException(f"{name} has no certificate to replace: use `trimaran cluster add-user`")
+        files = {path: text for path, text in files.items() if not path.exists()}
+    elif credentials.is_revoked(certificate):
         raise click.ClickException(
-            f"the removal of {name} has not finished: repeat `trimaran cluster remove-user` first"
+            f"{name}'s certificate is revoked: first repeat `trimaran cluster remove-user`, or `renew --rekey`"
         )
-    if not certificate.exists():
+    elif name not in holders:
+        require_distinct(name, {"root", "ca", *holders, *(path.name for path in folder.parent.glob("*"))})
+    elif not certificate.exists():
+        changes.notes.append(f"{name}'s earlier key stays valid. To revoke it, use `trimaran cluster renew --rekey`.")
+    if rekey or not certificate.exists():
         issued = credentials.authority.issue(name, [CLIENT])
         credentials.record(changes, [issued.certificate])
+        if rekey:
+            _plan_revocation(changes, deployment, credentials, name)
         if (key := folder / f"{name}.key").exists():
             changes.retire(key)
         files |= pair(folder / name, issued)
     changes.write(files, f"write {name}'s profile")
+
+
+def _plan_revocation(changes: Changes, deployment: Deployment, credentials: Credentials, name: str) -> None:
+    credentials.revoke(changes, name, deployment.members)
+    if any(holder_of(each) == name for _, each in certificates_in(loose_certificate(deployment, name))):
+        changes.retire(loose_certificate(deployment, name))
 
 
 def _policies(deployment: Deployment, user: str) -> tuple[list[Path], set[str]]:
@@ -122,22 +151,22 @@ def _join_role(name: str, role: str, policy: Any) -> None:
 @dry_run_flag
 def remove_user(directory: Path, name: str, dry_run: bool) -> None:
     """Take a user out of all roles, and revoke the user's certificates."""
-    with maintaining(directory) as deployment:
+    with compared(directory) as deployment:
         changes, credentials = Changes(deployment), Credentials(deployment, CLIENTS)
         policies, held = _policies(deployment, name)
         if not credentials.serial_numbers_of(name):
             if not held:
                 raise click.ClickException(f"there is no user {name} in {directory}")
             changes.notes.append(f"Warning: no certificate was revoked. Copy {name}'s to {directory}, and repeat this.")
-        credentials.revoke(changes, name, deployment.members)
+        _plan_revocation(changes, deployment, credentials, name)
         changes.edit(policies, partial(_leave_roles, name), f"take {name} out of all roles")
-        if (folder := deployment.directory / USERS_FOLDER / name).exists():
+        if (folder := _folder_of(deployment, name)).exists():
             changes.retire(folder)
         changes.apply(dry_run=dry_run)
 
 
 def _leave_roles(name: str, policy: Any) -> None:
-    """Except those that only deny: an open connection may still have the roles of all authenticated users."""
+    """Except those that only deny: a certificate that was not revoked still has the roles of all authenticated users."""
     for title, role in list(policy["roles"].items()):
         if title == _own_role(name) and role.get("users") == [name] and role.keys() == {"users", "allow"}:
             del policy["roles"][title]
@@ -147,15 +176,35 @@ def _leave_roles(name: str, policy: Any) -> None:
 
 @click.command()
 @directory_argument
+@click.option(
+    "--rekey",
+    "user",
+    type=parse_name,
+    metavar="USER",
+    help="Instead, give this user or root a new key, and revoke all earlier certificates.",
+)
 @dry_run_flag
-def renew(directory: Path, dry_run: bool) -> None:
+def renew(directory: Path, user: str | None, dry_run: bool) -> None:
     """Renew the certificates of all members and users in DIRECTORY.
 
     Their keys stay the same, and the old certificates stay valid until they expire. No member needs a restart.
     """
-    with maintaining(directory) as deployment:
+    with compared(directory) as deployment:
         changes = Changes(deployment)
-        for side in (CLIENTS, PEERS) if uses_tls(deployment.members[0].transport) else (CLIENTS,):
-            Credentials(deployment, side).renew(changes)
+        if user is not None:
+            _plan_profile(changes, deployment, user, rekey=True)
+        else:
+            for side in (CLIENTS, PEERS) if uses_tls(deployment.members[0].transport) else (CLIENTS,):
+                Credentials(deployment, side).renew(changes)
+            if unknown := sorted(_policy_users(deployment) - Credentials(deployment, CLIENTS).holders()):
+                changes.notes.append(f"These users of the policy have no certificate to renew: {', '.join(unknown)}.")
         changes.notes.append("Copy the renewed profiles to the clients that have their own copies.")
         changes.apply(dry_run=dry_run)
+
+
+def _policy_users(deployment: Deployment) -> set[str]:
+    users = set[str]()
+    for path in filter(None, (each.path("policy_file") for each in deployment.members)):
+        with suppress(OSError, ValueError):  # the comparison reports that, and it must not prevent a renewal
+            users.update(user for role in parse(path.read_bytes()) for user in role.users)
+    return {user for user in users if not user.startswith("task:")}

@@ -1,0 +1,159 @@
+"""The record of certificates, a new member's settings, and the differences from a cluster, without running one."""
+
+import shutil
+from dataclasses import replace
+from unittest.mock import Mock
+
+import pytest
+from cryptography import x509
+
+from tests.plugins.commands.composed import cli, files
+from tests.plugins.commands.test_cluster_upkeep import interruptions, revoked, serial_number
+from tests.plugins.commands.test_cluster_upkeep import prod as prod
+from trimaran_cli.deployment import certificates
+from trimaran_cli.deployment.differences import LiveState, differences, problems_within
+from trimaran_cli.deployment.existing import Deployment, read_toml
+from trimaran_cli.deployment.members import _add, _placed
+from trimaran_client.remote.certificates import client_context
+from trimaran_client.values_cluster import Member
+
+
+def test_all_certificates_are_revoked_without_the_users_folder_and_with_an_offline_ca(prod):
+    def with_ca(command, *words):
+        shutil.copytree(safe, prod / "ca")
+        output = cli("cluster", command, prod, *words)
+        shutil.rmtree(prod / "ca")
+        return output
+
+    safe = (prod / "ca").rename(prod.parent / "safe")
+    with_ca("add-user", "ada")
+    hers = (prod / "users/ada").rename(prod.parent / "hers")
+    issued = {serial_number(hers / "ada.crt")}
+    for _ in range(2):
+        assert "Give users/ada.crt to ada" in with_ca("renew")
+        client_context(None, prod / "users/ada.crt", hers / "ada.key")
+        issued.add(serial_number(prod / "users/ada.crt"))
+    assert "Warning" not in with_ca("remove-user", "ada")
+    assert (revoked(prod), len(issued)) == (issued, 3)
+    assert "ada.crt" not in with_ca("renew")
+
+
+def test_record_of_0_5_is_taken_over_and_a_gap_in_it_is_reported(prod, monkeypatch):
+    monkeypatch.setattr(certificates, "_BACKDATED", certificates._BACKDATED / 2)
+    for name in ("ada", "bob"):
+        cli("cluster", "add-user", prod, name)
+    (prod / "issued.pem").unlink()
+    (prod / "ca/issued").mkdir()
+    serial = serial_number((prod / "users/ada/ada.crt").rename(prod / "ca/issued/1.crt"))
+    assert "may lack earlier ones" in cli("cluster", "remove-user", prod, "bob")
+    cli("cluster", "add-user", prod, "eve")
+    shutil.rmtree(prod / "ca/issued")
+    cli("cluster", "remove-user", prod, "ada")
+    assert serial in revoked(prod)
+
+
+def test_damaged_record_is_refused(prod):
+    (prod / "issued.pem").write_text((prod / "issued.pem").read_text()[:-100])
+    assert "damaged certificate" in cli("cluster", "renew", prod, code=1)
+
+
+def test_renewal_names_what_it_leaves_out(prod):
+    for name in ("ada", "bob"):
+        cli("cluster", "add-user", prod, name)
+    shutil.rmtree(prod / "users/ada")
+    assert "earlier key stays valid" in cli("cluster", "add-user", prod, "ada")
+    (prod / "users/bob/bob.crt").write_text("damaged")
+    for path in prod.glob("hosts/*/policy.toml"):
+        path.write_text(path.read_text().replace('["root"]', '["root", "eve"]'))
+    output = cli("cluster", "renew", prod)
+    for text in ("of ada was not renewed", "users/bob/bob.crt was not renewed", "no certificate to renew: eve."):
+        assert text in output
+
+
+def test_roots_key_is_replaced_even_after_an_interruption(prod):
+    old = {serial_number(prod / "client/root.crt")}
+    cli("cluster", "renew", prod)
+    old.add(serial_number(prod / "client/root.crt"))
+    for copy in interruptions(prod, "renew", "--rekey", "root"):
+        cli("cluster", "renew", copy, "--rekey", "root")
+        client_context(None, copy / "client/root.crt", copy / "client/root.key")
+        assert revoked(copy) & {*old, serial_number(copy / "client/root.crt")} == old
+        assert (copy / "client/root.key").read_text() != (prod / "client/root.key").read_text()
+
+
+@pytest.mark.parametrize("ignores_case", [False, True])
+def test_names_that_differ_only_in_case_are_not_confused(prod, ignores_case):
+    cli("cluster", "add-user", prod, "Ada")
+    cli("cluster", "remove-user", prod, "Ada")
+    cli("cluster", "add-user", prod, "ada")
+    if ignores_case:
+        (prod / "users/Ada").symlink_to("ada")
+        (prod / "users/ada/Ada.crt").symlink_to("ada.crt")
+    before = files(prod / "users")
+    for name in ("Ada", "Root", "CA"):
+        assert "only in case" in cli("cluster", "add-user", prod, name, code=1)
+    cli("cluster", "remove-user", prod, "Ada", code=int(ignores_case))
+    assert files(prod / "users") == before
+    for name in ("M1", "Client"):
+        with pytest.raises(ValueError, match="only in case"):
+            _placed(Deployment(prod), name, "127.0.0.1", None)
+
+
+@pytest.mark.parametrize(
+    ("host", "key", "value", "expected"),
+    [
+        ("192.0.2.3", "listen-metrics-urls", "http://0.0.0.0:9", "http://0.0.0.0:9"),
+        ("192.0.2.3", "listen-metrics-urls", "http://192.0.2.1:9", None),
+        ("127.0.0.1", "listen-metrics-urls", "http://0.0.0.0:9", None),
+        ("192.0.2.3", "data-dir", "/srv/data", "/srv/data"),
+        ("192.0.2.3", "data-dir", "/srv/NAME", "{config_dir}/data"),
+        ("127.0.0.1", "wal-dir", "/srv/{name}", "/srv/{name}"),
+        ("127.0.0.1", "audit-log", "{config_dir}/../audit", "{config_dir}/audit.log"),
+        ("127.0.0.1", "log-outputs", "stderr,/srv/log", "stderr,{config_dir}/server.log"),
+        ("192.0.2.3", "key-file", "{config_dir}/own.key", "{config_dir}/server.key"),
+        ("127.0.0.1", "policy-file", "FOLDER/policy.toml", "{config_dir}/policy.toml"),
+    ],
+)
+def test_new_member_inherits_no_address_or_path_of_another(prod, capsys, monkeypatch, host, key, value, expected):
+    monkeypatch.setattr("trimaran_cli.deployment.members._wait_for_start", Mock())
+    for each in Deployment(prod).members:
+        (file := read_toml(each.file))[key] = value.replace("NAME", each.name).replace("FOLDER", str(each.folder))
+        each.file.write_text(file.as_string())
+        (each.folder / "own.key").touch()
+    _add(Deployment(prod), Mock(members=list), _placed(Deployment(prod), "m3", host, None), dry_run=False)
+    assert read_toml(prod / "hosts/m3/member.toml").get(key) == expected
+    assert (f": {key} is" in capsys.readouterr().out) == (expected != value)
+    assert not (prod / "hosts/m3/own.key").exists()
+
+
+@pytest.mark.parametrize(
+    ("change", "expected"),
+    [
+        ({}, []),
+        ({"name": "", "client_urls": ()}, []),
+        ({"peer_urls": ("https://other:1",)}, ["member update 1 --peer-urls https://127.0.0.1"]),
+        ({"client_urls": ("https://other:1",)}, ["m2/member.toml 127.0.0.1:m2/"]),
+        ({"name": "; other"}, ["trimaran member remove 1", "trimaran cluster run m2"]),
+    ],
+)
+def test_each_difference_in_the_members_has_a_command(prod, change, expected):
+    first, second = (
+        Member(number, each.name, each.config.initial_advertise_peer_urls, (each.client_url,))
+        for number, each in enumerate(Deployment(prod).members)
+    )
+    found = differences(Deployment(prod), LiveState([first, replace(second, **change)], {}))
+    for difference, command in zip(found, expected, strict=True):
+        assert command in difference.next_step
+        assert "other:" not in difference.next_step
+
+
+def test_expiring_users_and_damaged_files_are_reported(prod, monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr(certificates, "CERTIFICATE_DAYS", 3)
+        cli("cluster", "add-user", prod, "ada")
+    shutil.rmtree(prod / "users")
+    (prod / "hosts/m1/policy.toml").write_text("roles = 1")
+    expected = ["m1 cannot load policy.toml", "the certificate of the user ada needs a renewal"]
+    assert [each.summary for each in problems_within(Deployment(prod))] == expected
+    cli("cluster", "renew", prod)
+    assert [each.summary for each in problems_within(Deployment(prod))] == expected[:1]

@@ -1,0 +1,112 @@
+"""A cluster on separate machines, whose operator skips the printed lines. `doctor` names the commands that make up for it."""
+
+import json
+import re
+import shlex
+import shutil
+from contextlib import ExitStack
+
+import pytest
+from click.testing import CliRunner
+
+from tests.plugins.commands.composed import cli, files, read_until, shell, started
+from tests.plugins.commands.ports import free_ports
+from tests.plugins.order.server import one_postgres
+from tests.system.cluster.harness import wait_for
+from trimaran_cli import main
+
+pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
+SCP = 'scp() { cp "${@#*:}"; }; '
+
+
+class Site:
+    def __init__(self, folder, stack, flags):
+        self.prod, self.port, self._stack = folder / "prod", free_ports(2), stack
+        hosts = ["--hosts", "127.0.0.1,127.0.0.2", "--port", self.port, "--backup-url", folder / "backup"]
+        cli("cluster", "init", self.prod, *hosts, *flags)
+        self.machines = shutil.copytree(self.prod / "hosts", folder / "machines")
+        self.runners = [self.start(name) for name in ("m1", "m2")]
+        for runner in self.runners:
+            read_until(runner)
+
+    def start(self, name):
+        return self._stack.enter_context(started(self.machines / name))
+
+    def cluster(self, command, *words, code=0):
+        return cli("cluster", command, self.prod, *words, code=code)
+
+    def ctl(self, *words, profile=None):
+        names = {"cacert": "ca.crt", "cert": "root.crt", "key": "root.key"}
+        flags = [f"--{flag}={(profile or self.prod / 'client') / name}" for flag, name in names.items()]
+        return CliRunner().invoke(main, [*words, *flags, f"--endpoints=https://127.0.0.1:{self.port}"])
+
+    def findings(self):
+        def complete_report():
+            report = json.loads(self.ctl("doctor", "-w", "json").stdout or "null")
+            return report and not report["not_checked"] and report
+
+        found = wait_for("a complete check", complete_report)["findings"]
+        return {each["summary"]: each["next_step"] for each in found if each["check"] == "directory"}
+
+    def follow(self, findings):
+        for step in findings.values():
+            shell(self.machines, SCP + re.search("`(.+?)`", step)[1])
+
+
+@pytest.fixture(params=["tls", "nacl", "postgresql"])
+def site(request, tmp_path):
+    with ExitStack() as stack:
+        flags = ["--transport", request.param]
+        if request.param == "postgresql":
+            flags = ["--order", "postgresql", "--order-option", f"dsn={stack.enter_context(one_postgres()).dsn()}"]
+        yield Site(tmp_path, stack, flags)
+
+
+@pytest.mark.parametrize("site", ["tls", "postgresql"], indirect=True)
+def test_doctor_names_the_files_that_a_machine_lacks(site, tmp_path):
+    assert site.findings() == {}
+    older = shutil.copytree(site.prod, tmp_path / "older")
+    site.cluster("add-user", "ada")
+    assert "m2 has not received policy.toml" in site.cluster("add-user", "bob")
+    site.cluster("remove-user", "ada")
+    site.cluster("renew")
+    site.cluster("renew", "--rekey", "root")
+    found = site.findings()
+    assert {f"m{n} has not received {name}" for n in (1, 2) for name in ("policy.toml", "ca.crl", "server.crt")} <= {*found}
+    assert site.ctl("get", "k", profile=older / "client").exit_code == 0
+    site.follow(found)
+    assert site.findings() == {}
+    assert site.ctl("get", "k", "--command-timeout=1s", profile=older / "client").exit_code != 0
+
+    shutil.copytree(site.prod / "client", older / "client", dirs_exist_ok=True)
+    site.prod, before = older, files(older)
+    assert "revocations that this directory lacks" in site.cluster("add-user", "eve", code=1)
+    assert files(older) == before
+    site.follow({summary: step for summary, step in site.findings().items() if "outdated" in summary})
+    site.cluster("add-user", "eve")
+
+
+@pytest.mark.parametrize("site", ["tls", "nacl"], indirect=True)
+def test_removed_member_that_has_returned_is_reported_and_locked_out(site):
+    site.cluster("remove-member", "m2")
+    site.runners[1].wait()
+    read_until(returned := site.start("m2"))
+    assert "already has a member m2" in site.cluster("add-member", "m2", "--host", "127.0.0.3", code=1)
+    found = site.findings()
+    assert next(iter(found)) == "m2 was removed, but is a member"
+    site.follow(found)
+    returned.wait()
+    offset = (log := site.machines / "m1/member.log").stat().st_size
+    site.start("m2")
+    wait_for("its refusal", lambda: re.search(rb"peer_refused.*revoked|revoked.*peer_refused", log.read_bytes()[offset:]))
+    assert (site.findings(), "m2" in site.ctl("member", "list").stdout) == ({}, False)
+
+
+@pytest.mark.parametrize("site", ["postgresql"], indirect=True)
+def test_repeated_removal_fails_while_the_member_still_uses_the_database(site):
+    site.cluster("remove-member", "m2")
+    assert "m2 was removed, but is a member" in site.findings()
+    assert "m2 is still a member" in site.cluster("remove-member", "m2", code=1)
+    site.runners[1].terminate()
+    site.runners[1].wait()
+    site.cluster("remove-member", "m2")
