@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import hashlib
 import json
+import re
 import tomllib
 from collections.abc import Callable
 from pathlib import Path
@@ -78,5 +79,5 @@ def _revoked(path: Path) -> list[str]:
 
 def _revoked_keys(path: Path) -> list[str]:
     lines = text_of(path.read_bytes()).splitlines() if path.exists() else []
-    keys = filter(None, (line.partition("#")[0].strip() for line in lines))
-    return [REVOKES + bytes.fromhex(key).hex() for key in keys]
+    keys = list(filter(None, (line.partition("#")[0].strip() for line in lines)))
+    return [REVOKES + key for key in keys] if all(re.fullmatch("[0-9a-f]{64}", key) for key in keys) else [UNREADABLE]

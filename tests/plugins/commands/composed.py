@@ -1,14 +1,19 @@
 """Runs the commands of a cluster from `trimaran cluster init`, as an operator would."""
 
+import itertools
 import os
+import shutil
 import subprocess
 import sys
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
+import pytest
 from click.testing import CliRunner
+from cryptography import x509
 
 import trimaran
+from tests.plugins.commands.ports import free_ports
 from tests.servers import child_environment
 from trimaran_cli import main
 from trimaran_settings.keywords import resolve
@@ -84,3 +89,36 @@ def startable(folders):
             data = resolve({"config_file": member / "member.toml"}).config.data_dir
             kinds.add("old" if (data / "only-copy").exists() else "new" if (data / "format").exists() else "none")
     return kinds
+
+
+@pytest.fixture
+def prod(tmp_path):
+    hosts = ["--hosts", "127.0.0.1,127.0.0.1", "--port", free_ports(4)]
+    cli("cluster", "init", tmp_path / "prod", *hosts, "--backup-url", tmp_path / "backup")
+    return tmp_path / "prod"
+
+
+def serial_number(path):
+    return x509.load_pem_x509_certificate(path.read_bytes()).serial_number
+
+
+def revoked(prod):
+    return {each.serial_number for each in x509.load_pem_x509_crl((prod / "hosts/m2/ca.crl").read_bytes())}
+
+
+def interruptions(prod, command, *words):
+    """Yields copies of the directory in which the command has failed, one for each of its changes."""
+
+    def rename(source, target, real=os.rename):
+        if ".restoring" not in str(target) and next(count) == last:
+            raise OSError("injected")
+        real(source, target)
+
+    for last in itertools.count():
+        copy, count = shutil.copytree(prod, prod.with_name(f"copy{last}")), itertools.count()
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(os, "rename", rename)
+            if "injected" not in CliRunner().invoke(main, ["cluster", command, str(copy), *words]).output:
+                assert last > 3
+                return
+        yield copy

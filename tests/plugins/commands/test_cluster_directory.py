@@ -5,11 +5,9 @@ from dataclasses import replace
 from unittest.mock import Mock
 
 import pytest
-from cryptography import x509
 
-from tests.plugins.commands.composed import cli, files
-from tests.plugins.commands.test_cluster_upkeep import interruptions, revoked, serial_number
-from tests.plugins.commands.test_cluster_upkeep import prod as prod
+from tests.plugins.commands.composed import cli, files, interruptions, revoked, serial_number
+from tests.plugins.commands.composed import prod as prod
 from trimaran_cli.deployment import certificates
 from trimaran_cli.deployment.differences import LiveState, differences, problems_within
 from trimaran_cli.deployment.existing import Deployment, read_toml

@@ -1,6 +1,5 @@
 """The `cluster` commands that only change files. tests/system/drills/test_composed.py runs them on a live cluster."""
 
-import itertools
 import os
 import re
 import shutil
@@ -12,9 +11,18 @@ from unittest.mock import Mock
 import pytest
 from click import ClickException
 from click.testing import CliRunner
-from cryptography import x509
 
-from tests.plugins.commands.composed import add_old_data, back_up, cli, files, startable
+from tests.plugins.commands.composed import (
+    add_old_data,
+    back_up,
+    cli,
+    files,
+    interruptions,
+    revoked,
+    serial_number,
+    startable,
+)
+from tests.plugins.commands.composed import prod as prod
 from tests.plugins.commands.ports import free_ports
 from trimaran.hooks.loader import Plugins
 from trimaran.hooks.transport import TransportError, TransportPlugin
@@ -26,25 +34,10 @@ from trimaran_settings.keywords import resolve
 from trimaran_tcp.tcp import open_tcp
 
 
-@pytest.fixture
-def prod(tmp_path):
-    hosts = ["--hosts", "127.0.0.1,127.0.0.1", "--port", free_ports(4)]
-    cli("cluster", "init", tmp_path / "prod", *hosts, "--backup-url", tmp_path / "backup")
-    return tmp_path / "prod"
-
-
 def roles(prod):
     [text] = {path.read_text() for path in prod.glob("hosts/*/policy.toml")}
     assert text.startswith("# Who may do what")
     return tomllib.loads(text)["roles"]
-
-
-def serial_number(path):
-    return x509.load_pem_x509_certificate(path.read_bytes()).serial_number
-
-
-def revoked(prod):
-    return {each.serial_number for each in x509.load_pem_x509_crl((prod / "hosts/m2/ca.crl").read_bytes())}
 
 
 def as_written_before_0_5(prod):
@@ -52,24 +45,6 @@ def as_written_before_0_5(prod):
         path.write_text(re.sub(r".*crl-file.*\n|\{config_dir\}/", "", path.read_text()))
     for path in prod.glob("hosts/*/*.crl"):
         path.unlink()
-
-
-def interruptions(prod, command, *words):
-    """Yields copies of the directory in which the command has failed, one for each of its changes."""
-
-    def rename(source, target, real=os.rename):
-        if ".restoring" not in str(target) and next(count) == last:
-            raise OSError("injected")
-        real(source, target)
-
-    for last in itertools.count():
-        copy, count = shutil.copytree(prod, prod.with_name(f"copy{last}")), itertools.count()
-        with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(os, "rename", rename)
-            if "injected" not in CliRunner().invoke(main, ["cluster", command, str(copy), *words]).output:
-                assert last > 3
-                return
-        yield copy
 
 
 def test_user_gets_a_role_and_the_output_says_what_to_copy(prod):

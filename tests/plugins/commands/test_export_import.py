@@ -129,7 +129,7 @@ def test_repeating_an_interrupted_import_finishes_it(server, monkeypatch):
             await trio.sleep_forever()
 
     with monkeypatch.context() as patch:
-        patch.setattr(importing, "Writer", Interrupted)
+        patch.setattr(importing, "ImportWriter", Interrupted)
         done = load(server, MANY)
     assert (done.code, "Imported 5 of 40 keys" in done.out) == (5, True)
     assert "Imported 35 keys" in load(server, MANY).out
@@ -173,7 +173,12 @@ def test_a_user_needs_permission_only_for_the_keys_concerned(server):
 def test_export_of_no_keys_does_not_replace_a_file_that_has_some(server, client, tmp_path):
     path = tmp_path / "keys.json"
     client.put("shop/k", b"v")
-    assert [trimaran(server, "export", prefix, str(path)).code for prefix in ("x", "x", "shop/", "shpo/")] == [0, 0, 0, 1]
+    assert [trimaran(server, "export", prefix, str(path)).code for prefix in ("x", "x", "shop/", "shpo/")] == [
+        0,
+        0,
+        0,
+        1,
+    ]
     assert ("shop/k" in path.read_text(), list(tmp_path.iterdir())) == (True, [path])
 
 

@@ -2,7 +2,6 @@
 
 import json
 import re
-import shlex
 import shutil
 from contextlib import ExitStack
 
@@ -72,7 +71,9 @@ def test_doctor_names_the_files_that_a_machine_lacks(site, tmp_path):
     site.cluster("renew")
     site.cluster("renew", "--rekey", "root")
     found = site.findings()
-    assert {f"m{n} has not received {name}" for n in (1, 2) for name in ("policy.toml", "ca.crl", "server.crt")} <= {*found}
+    assert {f"m{n} has not received {name}" for n in (1, 2) for name in ("policy.toml", "ca.crl", "server.crt")} <= {
+        *found
+    }
     assert site.ctl("get", "k", profile=older / "client").exit_code == 0
     site.follow(found)
     assert site.findings() == {}
@@ -98,7 +99,9 @@ def test_removed_member_that_has_returned_is_reported_and_locked_out(site):
     returned.wait()
     offset = (log := site.machines / "m1/member.log").stat().st_size
     site.start("m2")
-    wait_for("its refusal", lambda: re.search(rb"peer_refused.*revoked|revoked.*peer_refused", log.read_bytes()[offset:]))
+    wait_for(
+        "its refusal", lambda: re.search(rb"peer_refused.*revoked|revoked.*peer_refused", log.read_bytes()[offset:])
+    )
     assert (site.findings(), "m2" in site.ctl("member", "list").stdout) == ({}, False)
 
 
