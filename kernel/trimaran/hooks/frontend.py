@@ -120,7 +120,10 @@ class Served(Protocol):
 
 
 class Frontend(Protocol):
-    """A frontend with its listeners open. It may also have `open_connections()`; see hooks/activity.py."""
+    """A frontend with its listeners open. It may also have `open_connections()`; see hooks/activity.py.
+
+    An optional `auth_changed()` is called before changed users, roles or rules are used. It must not block or raise.
+    """
 
     #: The URLs it listens on, with the actual ports.
     urls: Sequence[str]

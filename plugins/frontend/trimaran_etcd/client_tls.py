@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 import ssl
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
 from math import inf
@@ -71,13 +71,15 @@ class _Context(Renewed[ssl.SSLContext]):
 class ClientPipe(TlsPipe):
     """The TLS of one client's connection."""
 
-    __slots__ = ("_context", "_revoked", "_rules")
+    __slots__ = ("_context", "_revoked", "_rules", "revocation")
 
     def __init__(self, context: _Context, rules: TlsRules, revoked: Revocations) -> None:
         super().__init__(context.get())
         self._context = context
         self._rules = rules
         self._revoked = revoked
+        #: Returns why an accepted client has been revoked since, or "". None without a revocation list.
+        self.revocation: Callable[[], str] | None = None
 
     def refusal(self) -> str:
         """Why the client is refused after the handshake, or "" if it is accepted."""
@@ -94,6 +96,8 @@ class ClientPipe(TlsPipe):
         if reason := reason or refusal("client", certificate, (), *allowed):
             self.take_output()  # its session ticket, with which it could cause a new context again and again
             self.ready = False
+        else:
+            self.revocation = self._revoked.follow(self)
         return reason
 
 
@@ -115,6 +119,10 @@ class ClientTls:
         paths = (files.cert_file, files.key_file, files.trusted_ca_file)
         make = partial(_make, TlsIdentity(ssl.PROTOCOL_TLS_SERVER, _FILES, paths), files, rules, protocols, log)
         self._context = _Context("client_tls_files", paths, make, log, partial(make, with_last_pair=True))
+
+    @property
+    def revocations(self) -> Revocations | None:
+        return self._revoked if self._rules.client_crl_file else None
 
     def layer(self) -> ClientPipe:
         return ClientPipe(self._context, self._rules, self._revoked)

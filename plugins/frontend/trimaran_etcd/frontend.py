@@ -40,6 +40,7 @@ from trimaran_etcd.tracing import Tracing
 from trimaran_etcd.unix_peers import UnixAddress, process_label
 from trimaran_etcd.wire import ClientWire, FrontendState
 from trimaran_support.keepalive import enable_keepalive
+from trimaran_support.revocable import CHECK_INTERVAL_S
 
 #: Connections accepted in one turn of an accept loop.
 ACCEPTS_PER_TURN: Final = 64
@@ -86,6 +87,8 @@ class EtcdFrontend:
         )
         self._served = served
         self._listeners = list(listeners)
+        self._revocations = [each.tls.revocations for each in listeners if each.tls and each.tls.revocations]
+        self._revocation_versions: list[int] = []
         self._accept_loops: trio.Nursery | None = None
         self._options = options or EtcdOptions()
         self._pages = pages
@@ -148,6 +151,8 @@ class EtcdFrontend:
                 nursery.start_soon(handshakes.run, shared.flush)
                 nursery.start_soon(self._run_deadlines)
                 nursery.start_soon(self._run_queue)
+                if self._revocations:
+                    nursery.start_soon(self._watch_revocations, shared)
                 if "prometheus_client" not in sys.modules:
                     nursery.start_soon(self._prepare_metrics)
                 try:
@@ -192,6 +197,25 @@ class EtcdFrontend:
     def _abort_all(self) -> None:
         for wire in list(self._wires):
             wire.abort()
+
+    # ---- revoked certificates
+
+    def auth_changed(self) -> None:
+        """Called before changed permissions are first used: they may be meant for the successor of a revoked certificate."""
+        self._close_revoked()
+
+    async def _watch_revocations(self, shared: FrontendState) -> None:
+        while True:
+            await trio.sleep(CHECK_INTERVAL_S)
+            self._close_revoked()
+            shared.flush()
+
+    def _close_revoked(self) -> None:
+        versions = [each.version() for each in self._revocations]
+        if versions != self._revocation_versions:
+            self._revocation_versions = versions
+            for wire in list(self._wires):
+                wire.close_if_revoked()
 
     # ---- accepting
 

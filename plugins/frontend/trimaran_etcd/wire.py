@@ -253,13 +253,24 @@ class ClientWire:
         shared.wheel.remove(self)
         self._unsent = None
         self._socket.close()
+        self._lose_calls()
+        shared.on_end(self)
+        shared.flush()
+
+    def close_if_revoked(self) -> None:
+        """Then nothing more is read or sent, and its calls are cancelled. May be called during the member's turn."""
+        revocation = None if self._tls is None or self._broken else self._tls.revocation
+        if revocation is not None and (reason := revocation()):
+            self._shared.calls.log.warning("client_revoked", peer=self.peer, name=self._common_name, reason=reason)
+            self._break()
+            self._lose_calls()
+
+    def _lose_calls(self) -> None:
         if self.http2 is not None:
             self.http2.lose_streams()
             self.http2.out.clear()
         if self._http1 is not None:
             self._http1.lose()
-        shared.on_end(self)
-        shared.flush()
 
     def _watch(self) -> None:
         """Update the events that the poll watches."""

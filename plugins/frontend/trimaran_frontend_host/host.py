@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from contextlib import ExitStack
 from importlib import import_module
+from typing import Protocol, runtime_checkable
 
 from trimaran.hooks.frontend import FrontendOptions
 from trimaran.hooks.loader import Plugins, make_options
@@ -11,6 +12,13 @@ from trimaran.hooks.pages import Pages, PagesOptions
 from trimaran.runtime.base.config import NodeConfig
 from trimaran.runtime.node import Node
 from trimaran_frontend_host.selection import selected_frontends
+
+
+@runtime_checkable
+class _FollowsAuth(Protocol):
+    """A frontend that is notified when users, roles or an authorizer's rules have changed."""
+
+    def auth_changed(self) -> None: ...
 
 
 class FrontendHost:
@@ -35,6 +43,8 @@ class FrontendHost:
             frontend = plugin.open(node, options)
             self._closing.callback(frontend.close)
             node.frontends.append(frontend)
+            if isinstance(frontend, _FollowsAuth):
+                node.pipeline.callers.guard(frontend)
             if len(self._config.frontends) > 1:
                 node.log.info("listening", frontend=plugin.name, urls=list(frontend.urls))
 

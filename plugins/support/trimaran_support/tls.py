@@ -13,6 +13,7 @@ import ssl
 from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
+from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from trimaran.clock import monotonic
@@ -187,29 +188,46 @@ class Revocations:
         if path:
             require_verified_chains()
         self._flag, self._path = f"--{side}-crl-file", path
+        self._loads = 0
         self._list = Renewed(f"{side}_tls_files", [path], self._read, log)
         #: The CAs of recent certificates, least recent first, because a resumed session has no chain.
         self._chains: dict[_Issued, list[_Issued]] = {}
 
     def _read(self) -> tuple[frozenset[_Issued], frozenset[int]]:
         revoked = _read_revoked(self._flag, self._path)
+        self._loads += 1
         return revoked, frozenset(serial for _, serial in revoked)
+
+    def version(self) -> int:
+        """Reload the file if it has changed. The result increases with each reload."""
+        self._list.get()
+        return self._loads
 
     def refusal(self, pipe: TlsPipe) -> str:
         """Why the other side is refused after its handshake, or "" if it is accepted."""
         if not self._path or not (certificate := pipe.certificate):
             return ""
-        revoked, serials = self._list.get()
-        if is_revoked(certificate, serials):
-            return f"its certificate is revoked by {self._flag}"
         own, authorities = _issued(certificate), pipe.authorities
         known = self._chains.pop(own, None)
         chain = known if authorities is None else list(map(_issued, authorities))
         if chain is None:
-            return "it resumed a session whose CAs are no longer known"
+            return self._revocation(own, []) or "it resumed a session whose CAs are no longer known"
         self._chains[own] = chain
         if len(self._chains) > _CHAINS_MAX:
             del self._chains[next(iter(self._chains))]
+        return self._revocation(own, chain)
+
+    def follow(self, pipe: TlsPipe) -> Callable[[], str] | None:
+        """Call this as soon as `refusal` has accepted a connection. The result repeats that check; None without a list."""
+        if not self._path or not (certificate := pipe.certificate):
+            return None
+        own = _issued(certificate)
+        return partial(self._revocation, own, self._chains[own])
+
+    def _revocation(self, own: _Issued, chain: list[_Issued]) -> str:
+        revoked, serials = self._list.get()
+        if own[1] in serials:
+            return f"its certificate is revoked by {self._flag}"
         # The issuer must match too: a CA often has the same serial number as the first certificate that it issues.
         if any((issuer, serial) in revoked or (_ANY_ISSUER, serial) in revoked for issuer, serial in chain):
             return f"a CA of its certificate is revoked by {self._flag}"

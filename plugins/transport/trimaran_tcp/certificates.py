@@ -12,6 +12,7 @@ from functools import partial
 
 from trimaran.hooks.log import Logger
 from trimaran.hooks.transport import PeerTlsFiles, TransportError
+from trimaran_support.revocable import RevocableLinks
 from trimaran_support.tls import Renewed, Revocations, refusal, warn_if_outside_validity
 from trimaran_support.tls_files import TlsFileError, TlsPipe
 from trimaran_support.tls_identity import TlsIdentity
@@ -22,6 +23,7 @@ class Certificates:
 
     Attributes:
         demands: the accepting side requires a certificate. As in etcd, a trusted CA is enough for that.
+        links: the open links, if there is a revocation list.
     """
 
     def __init__(self, files: PeerTlsFiles, *, listens: bool, log: Logger) -> None:
@@ -29,13 +31,14 @@ class Certificates:
         _check(files, listens=listens)
         self.files = files
         self._log = log
+        self.links = RevocableLinks(log)
         self.demands = files.client_cert_auth or bool(files.trusted_ca_file)
         pair, dialing_pair = _pairs(files)
         paths = (*pair[1:], *dialing_pair[1:], files.trusted_ca_file)
         self._serving = _identity(ssl.PROTOCOL_TLS_SERVER, files, pair)
         self._dialing = _identity(ssl.PROTOCOL_TLS_CLIENT, files, dialing_pair)
         try:
-            self._revoked = Revocations("peer", files.crl_file, log)
+            self.revoked = Revocations("peer", files.crl_file, log)
             self._contexts = Renewed("peer_tls_files", paths, self._load, log, partial(self._load, with_last_pair=True))
         except TlsFileError as error:
             raise TransportError(str(error)) from error
@@ -49,7 +52,7 @@ class Certificates:
     def refusal(self, pipe: TlsPipe) -> str:
         """Why a verified certificate is refused, or "" if it is accepted."""
         allowed = _listed(self.files.allowed_cn), _listed(self.files.allowed_hostname)
-        return self._revoked.refusal(pipe) or refusal("peer", pipe.certificate, (), *allowed)
+        return self.revoked.refusal(pipe) or refusal("peer", pipe.certificate, (), *allowed)
 
     def _load(self, *, with_last_pair: bool = False) -> tuple[ssl.SSLContext, ssl.SSLContext]:
         serving = self._serving.context(with_last_pair=with_last_pair)

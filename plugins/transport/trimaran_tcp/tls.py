@@ -57,6 +57,7 @@ def open_tls(options: TransportOptions) -> Transport:
         "tls",
         dialed=partial(_dialed, options, certificates),
         accepted=partial(_accepted, options, certificates, Resolver(options.handshake_s)),
+        task=certificates.links.watch if options.tls.crl_file else None,
     )
 
 
@@ -103,9 +104,14 @@ async def _accepted(
 
 
 def _checked(certificates: Certificates, stream: TlsStream, remote: str) -> Names:
-    """The names in the other side's certificate. Raises LinkError if it is revoked or not allowed."""
+    """The names in the other side's certificate. Raises LinkError if it is revoked or not allowed.
+
+    A later revocation closes the stream.
+    """
     if reason := certificates.refusal(stream.pipe):
         raise LinkError(f"{remote}: {reason}")
+    if revocation := certificates.revoked.follow(stream.pipe):
+        certificates.links.add(stream.carrier, remote, revocation)
     return names_of(stream.certificate)
 
 

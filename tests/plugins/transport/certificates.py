@@ -57,3 +57,10 @@ class NamesakeAuthority:
         )
         certificate = builder.add_extension(extension, critical=False).sign(self._key, hashes.SHA256())
         return certificate.public_bytes(serialization.Encoding.PEM)
+
+
+def write_revoked(path: Path, authority: trustme.CA, *serials: int) -> None:
+    now = datetime.now(UTC)
+    entries = [x509.RevokedCertificateBuilder(serial, now).build() for serial in serials]
+    builder = x509.CertificateRevocationListBuilder(authority._certificate.subject, now, now, [], entries)
+    path.write_bytes(builder.sign(authority._private_key, hashes.SHA256()).public_bytes(serialization.Encoding.DER))

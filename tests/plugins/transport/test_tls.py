@@ -304,6 +304,26 @@ def test_a_certificate_is_refused_from_the_moment_it_is_revoked(tmp_path: Path) 
     run(test)
 
 
+@pytest.mark.parametrize("side", ["accepting", "dialing"])
+def test_idle_links_of_a_revoked_member_are_closed(side: str, tmp_path: Path) -> None:
+    async def test() -> None:
+        crl = _revoke(AUTHORITY, [], tmp_path / "crl.pem")
+        files = {
+            name: dataclasses.replace(member_files(tmp_path / name, AUTHORITY, "127.0.0.1"), crl_file=crl)
+            for name in ("accepting", "dialing")
+        }
+        (server, _), dialer = listening(tmp_path, files["accepting"]), dialing(tmp_path, files["dialing"])
+        async with serving(server) as links, serving(dialer):
+            ends = await dialer.dial(server.urls[0], b"hello"), await links.receive()
+            _revoke(AUTHORITY, [files[side].cert_file], Path(crl))
+            for end in ends:
+                with pytest.raises(LinkError):
+                    await end.receive()
+                await end.aclose()
+
+    run(test)
+
+
 def test_neither_side_accepts_less_than_tls_1_3(tmp_path: Path) -> None:
     async def test() -> None:
         server, member = listening(tmp_path)

@@ -173,7 +173,8 @@ class CallerResolver:
         self.generation += 1
         self._verified.clear()
         for guarded in list(self._guarded):
-            guarded.auth_changed()
+            if guarded in self._guarded:  # an earlier one may have closed its connection
+                guarded.auth_changed()
 
 
 def _token_field(call: Call) -> str | None:

@@ -15,10 +15,9 @@ from typing import Any
 import pytest
 import trustme
 from cryptography import x509
-from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
-from tests.plugins.transport.certificates import NamesakeAuthority, write_authority, write_pair
+from tests.plugins.transport.certificates import NamesakeAuthority, write_authority, write_pair, write_revoked
 from tests.servers import require_tool, running, trimaran
 from trimaran.hooks.frontend import TlsFiles
 from trimaran.hooks.transport import PeerTlsFiles
@@ -333,13 +332,6 @@ def test_a_mutual_handshake_ends_with_a_session_ticket(authority, files):
     assert side._object.session.has_ticket
 
 
-def write_revoked(path: Path, authority: trustme.CA, *serials: int) -> None:
-    now = datetime.now(UTC)
-    entries = [x509.RevokedCertificateBuilder(serial, now).build() for serial in serials]
-    builder = x509.CertificateRevocationListBuilder(authority._certificate.subject, now, now, [], entries)
-    path.write_bytes(builder.sign(authority._private_key, hashes.SHA256()).public_bytes(serialization.Encoding.DER))
-
-
 @pytest.mark.parametrize("side", ["client", "peer"])
 def test_a_revocation_applies_to_a_begun_handshake_while_the_key_is_unusable(side, authority, files, tmp_path):
     write_revoked(crl := tmp_path / "crl", authority)
@@ -422,6 +414,7 @@ def test_revoking_an_intermediate_ca_refuses_its_certificates_and_their_sessions
     assert (full.refusal(), resumed.refusal(), peers.refusal(full)) == ("", "", "")
 
     write_revoked(crl, authority, serial)
+    assert all("a CA of its" in each.revocation() for each in (resumed, full))
     assert all("a CA of its" in reason for reason in (resumed.refusal(), full.refusal(), peers.refusal(full)))
     assert refusal(tls, client(authority, authority.issue_cert("bob.example"))) == ""
 
