@@ -81,7 +81,8 @@ LIBRARIES = {
     # The `trimaran` program itself: the command line of all these packages, and the host of command plugins.
     "trimaran_cli": {
         "trimaran_backup", "trimaran_client", "trimaran_diagnostics", "trimaran_encrypted", "trimaran_settings",
-        "trimaran_console", "trimaran_etcd", "trimaran_host", "trimaran_nacl", "trimaran_policy", "trimaran_testing", "trimaran_tools",
+        "trimaran_console", "trimaran_etcd", "trimaran_host", "trimaran_nacl", "trimaran_policy", "trimaran_testing",
+        "trimaran_tools",
     },
     "trimaran_callers": {"trimaran_client"},
     "trimaran_client": {"trimaran_backup", "trimaran_h2", "trimaran_settings", "trimaran_tools"},

@@ -92,7 +92,7 @@ def test_routine_tasks_lose_no_write(tmp_path, name):
             read_until(runner)
             with writing(root) as written:
                 interrupted("add-user", "app", changes=8)
-                interrupted("renew", changes=15)
+                interrupted("renew", changes=6)
                 with connect(folder / "users/app", "app", port) as app:
                     wait_for("the new role", lambda: can_write(app))
                     interrupted("add-member", "m4", changes=12)

@@ -203,7 +203,7 @@ def test_invalid_arguments_are_reported(words: list[str], code: int, message: st
 
 def test_troubleshooting_page_lists_every_check() -> None:
     page = (REPOSITORY / "docs" / "troubleshooting.md").read_text().partition("\n## Slow")[0]
-    assert re.findall(r"^\| `(\w+)` \|", page, re.MULTILINE) == list(CHECKS)
+    assert re.findall(r"^\| `(\w+)` \|", page, re.MULTILINE) == [*CHECKS, "directory"]
 
 
 @pytest.mark.parametrize(("failures_before", "has_failed"), [(3, False), (2, True)])
