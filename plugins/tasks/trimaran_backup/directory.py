@@ -57,10 +57,7 @@ class Directory:
         with _reported(f"create {self}"):
             for path in reversed([each for each in (self._path, *self._path.parents) if not each.exists()]):
                 with suppress(FileExistsError):  # another member was faster
-                    path.mkdir(0o700)
-                    # A folder above the archive may be writable by a group for other reasons.
-                    if path == self._path or path.parent.stat().st_mode & stat.S_ISGID:
-                        _share(path, 0o2770)
+                    _make_folder(path, is_above=path != self._path)
                 fsync_dir(path.parent)
 
     def tidy(self) -> None:
@@ -81,17 +78,44 @@ class Directory:
             (self._path / name).unlink(missing_ok=True)
 
 
-def _share(path: Path, mode: int) -> None:
-    """Give the group of a shared folder access to a new entry. That stays private if its owner is not in the group."""
+def _make_folder(path: Path, *, is_above: bool) -> None:
+    """With a umask of 007, this needs no chmod with the setgid bit, which systemd's RestrictSUIDSGID forbids."""
     parent = path.parent.stat()
-    if parent.st_mode & stat.S_IWGRP and not parent.st_mode & stat.S_ISVTX:
+    inherits_group = parent.st_mode & stat.S_ISGID
+    path.mkdir(0o770 if inherits_group and _is_shared(parent) else 0o700)
+    if inherits_group or not is_above:  # a folder above the archive may be writable by a group for other reasons
         try:
-            if path.stat().st_gid != parent.st_gid:
-                os.chown(path, -1, parent.st_gid)
-            path.chmod(mode)
-        except OSError as error:  # some network file systems have fixed permissions
-            if error.errno not in (errno.EPERM, errno.EACCES, errno.EINVAL, errno.ENOTSUP, errno.ENOSYS):
-                raise
+            _share(path, 0o770)
+        except ArchiveError:
+            path.rmdir()  # or the next attempt would use it as it is
+            raise
+
+
+def _is_shared(folder: os.stat_result) -> bool:
+    return folder.st_mode & (stat.S_IWGRP | stat.S_ISVTX) == stat.S_IWGRP
+
+
+def _share(path: Path, mode: int) -> None:
+    """Give the group of a shared folder access to a new entry, unless its owner writes there without that group.
+
+    Changes only what is missing, because some network file systems have fixed permissions.
+    """
+    parent, entry = path.parent.stat(), path.stat()
+    if not _is_shared(parent):
+        return
+    try:
+        if entry.st_gid != parent.st_gid:
+            is_in_group = os.geteuid() == 0 or parent.st_gid in (os.getegid(), *os.getgroups())
+            if parent.st_mode & stat.S_IWOTH or not is_in_group:
+                return
+            os.chown(path, -1, parent.st_gid)
+        if entry.st_mode & mode != mode:
+            path.chmod(mode | entry.st_mode & stat.S_ISGID)
+    except OSError as error:
+        raise ArchiveError(
+            f"cannot share {path} with group {parent.st_gid}: {error.strerror}; give {path.parent} mode 2770 and "
+            "the member a umask of 007 (in systemd, UMask=0007), or mode 700 if all members run as its owner"
+        ) from error
 
 
 class _Download:

@@ -242,6 +242,18 @@ def test_only_a_directory_that_its_group_may_write_is_shared(tmp_path, url, mode
     assert {stat.S_IMODE(path.stat().st_mode) for path in folder.glob("[!.]*")} == {expected & 0o666}
 
 
+def test_failure_to_share_is_reported_and_leaves_no_private_folder(url, monkeypatch):
+    def refuse(*_):
+        raise PermissionError
+
+    url.mkdir()
+    url.chmod(0o770)
+    monkeypatch.setattr(type(url), "chmod", refuse)
+    with pytest.raises(ArchiveError, match="cannot share"):
+        directory.Directory(url / "history").make()
+    assert not list(url.iterdir())
+
+
 def test_archive_continues_in_a_new_folder_if_the_last_belongs_to_another_user(tmp_path, url, monkeypatch, caplog):
     with archiving(tmp_path / "data", url):
         theirs = str(archived(url).folder)
