@@ -17,8 +17,9 @@ from trimaran.hooks.storage import StorageError
 from trimaran.node import DEFAULT_NAME, DEFAULT_PEER_URL, DEFAULT_TOKEN, ConfigError, NodeConfig
 from trimaran_cli.ctl.gotext import quote
 from trimaran_cli.ctl.printer_keys import counted, printable
+from trimaran_cli.deployment.remedies import after_salvage
 from trimaran_cli.offline import OfflineCommand
-from trimaran_cli.settings import warn_of_unused_member_settings
+from trimaran_cli.settings import members_file, warn_of_unused_member_settings
 from trimaran_cli.storage_flags import data_flags
 from trimaran_cli.values import Urls, UserFile, UserPath
 from trimaran_support.text import is_utf16, without_bom
@@ -80,7 +81,7 @@ def salvage(
 ) -> None:
     """Rescue the data of a damaged member from SOURCE into the new directory TARGET.
 
-    Use it for a lone member without a backup; a member of a cluster repairs itself. The member must be stopped. SOURCE
+    Use it if there is no backup, and no other member has intact data. The member must be stopped. SOURCE
     is only read. TARGET gets everything that verifies, for a new cluster of one member with the same storage and
     encryption. Its disk needs twice the size of SOURCE.
 
@@ -99,6 +100,9 @@ def salvage(
         raise click.ClickException(printable(str(error))) from error
     for line in [json.dumps(_as_json(salvaged))] if write_out == "json" else _lines(target, salvaged):
         click.echo(line)
+    if file := members_file(click.get_current_context()):
+        for line in after_salvage(file.resolve(), target.resolve()):
+            click.echo(line, err=True)
     if not salvaged.report.is_complete:
         raise click.exceptions.Exit(INCOMPLETE)
 

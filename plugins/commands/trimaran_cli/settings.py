@@ -293,8 +293,11 @@ def take_file(
     wanted = {param.name for param in ctx.command.params if isinstance(param, SettingOption)}
     try:
         file = read_config_file(path, ctx.meta.get(_NAME), needs_member=not others or _needs_member(ctx))
-        if file.is_members and any(param.name == "initial_cluster" for param in ctx.command.params):
+        names = {param.name for param in ctx.command.params}
+        if file.is_members and "initial_cluster" in names:
             wanted |= _OF_NEW_MEMBER if file.values.get("order", "raft") == "raft" else {"order", "order_option"}
+        elif file.is_members and "initial_advertise_peer_urls" in names:
+            wanted |= {"name", "initial_advertise_peer_urls"}
         defaults = file.settings(wanted if others else None)
     except ConfigFileError as error:
         raise click.UsageError(str(error), ctx) from error
@@ -316,6 +319,8 @@ def warn_of_unused_member_settings(ctx: click.Context, *, into_log: bool) -> Non
     if is_files and (misplaced := file.misplaced(ctx.params["data_dir"])):
         raise click.UsageError(f"{misplaced}; or pass --data-dir", ctx)
     names = ["order_option"] if into_log else [*sorted(_OF_NEW_MEMBER), "order", "order_option"]
+    if file.is_members and "initial_cluster" not in ctx.params:  # a salvaged member must not keep its token
+        names = [name for name in names if name != "initial_cluster_token"]
     unset = (name for name in names if ctx.get_parameter_source(name) is ParameterSource.DEFAULT)
     defaults = {SETTINGS[name].key: ctx.params[name] for name in unset}
     if flags := [
@@ -326,6 +331,12 @@ def warn_of_unused_member_settings(ctx: click.Context, *, into_log: bool) -> Non
             "To use those values, pass them as flags.",
             err=True,
         )
+
+
+def members_file(ctx: click.Context) -> Path | None:
+    """The command's configuration file, if it has `[members]`."""
+    file: ConfigFile | None = ctx.meta.get(_FILE)
+    return file.path if file and file.is_members else None
 
 
 def _needs_member(ctx: click.Context) -> bool:

@@ -112,21 +112,21 @@ def test_printed_steps_for_other_machines_can_be_skipped_or_repeated(prod):
     remote = shutil.copytree(prod / "hosts", prod.parent / "remote")
     add_old_data(remote.iterdir())
     lines = re.findall(r"(?m)^  (?:scp|ssh) .*", cli("cluster", "restore", prod))
-    run(lines[0].partition("&&")[0])
+    run(lines[0].rpartition("&&")[0])
     for damage in (lambda path: os.truncate(path, 1), os.unlink):
         damage(*remote.glob("m1/restore-*/data/state.db"))
-        assert run(lines[0].partition("&&")[2]) == run(lines[2]) == 1
-    run(lines[0].partition("&&")[0])
+        assert run(lines[0].rpartition("&&")[2]) == run(lines[2]) == 1
+    run(lines[0].rpartition("&&")[0])
     [script] = remote.glob("m1/restore-*/steps.sh")
     script.write_text(script.read_text().partition("case $1")[0])
-    assert run(lines[0].partition("&&")[2]) != 0
+    assert run(lines[0].rpartition("&&")[2]) != 0
     assert run(lines[0]) == 0
     shutil.copy(prod / "hosts/m1/member.toml", remote / "m1")  # removes the mark, which `prepare` must put back
     for line, expected in zip(lines * 2, [{"old"}, set(), *[{"new"}] * 6], strict=True):
         assert (run(line), startable(remote.iterdir())) == (0, expected)
         for each in [*remote.glob("*/restore-*/data/format"), *remote.glob("*/restore-*/*ed.toml")]:
             each.unlink()  # a repeated copy is interrupted
-        assert run(lines[0].partition("&&")[2]) == 0
+        assert run(lines[0].rpartition("&&")[2]) == 0
     assert [os.listdir(each) for each in remote.glob("*/data.old.*")] == [["only-copy"]] * 2
     assert not list(prod.glob("hosts/*/data"))
 

@@ -98,7 +98,7 @@ def test_members_change_and_the_backup_is_restored(tmp_path):
         reader.run("trimaran put hello world")
         reader.run(block("add-member", "clusters.md"))
         reader.run(block("replace-member", RECOVERY))
-    reader.run(block("cluster restore", RECOVERY))
+    reader.run(block("cluster restore prod\n", RECOVERY))
     with reader.cluster():
         assert reader.members() == ["m1", "m2", "m4"]
         assert reader.run("trimaran get hello") == ["hello", "world"]
@@ -116,8 +116,10 @@ def test_cluster_recovers_from_one_member_and_from_a_snapshot(tmp_path):
         assert reader.members() == ["m1", "m2", "m3"]
         assert reader.run("trimaran get key") == ["key", "later"]
 
-    reader.run("""rm -r prod/m?/data; sed -i 's/^initial-cluster-token = "/&new-/' prod/m?/member.toml""")
-    for name in ("m1", "m2", "m3"):
-        reader.run(block("restore backup.db", RECOVERY).replace("m1", name))
+    reader.run(block("--from backup.db", RECOVERY))
+    with reader.cluster():
+        assert reader.run("trimaran get key") == ["key", "saved"]
+
+    reader.run(block("salvage prod", RECOVERY))
     with reader.cluster():
         assert reader.run("trimaran get key") == ["key", "saved"]

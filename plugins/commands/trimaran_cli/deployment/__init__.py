@@ -15,6 +15,7 @@ live.py          reads and changes the members of the running cluster
 comparison.py    makes that comparison, for the commands and `doctor`
 child.py         the program of one member's process
 waiting.py       why a member is not ready, from its log
+remedies.py      the commands that are printed for a damaged member
 runner.py        starts, watches and stops those processes
 seeding.py       gives a new cluster the data of a store or snapshot
 commands.py      `init` and `run`

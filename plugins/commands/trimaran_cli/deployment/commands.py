@@ -146,10 +146,11 @@ def require_free_ports(members: Sequence[Member]) -> None:
 def _steps_for_hosts(directory: Path, members: Sequence[Member], backup_url: str | None) -> Iterator[str]:
     if not backup_url:
         yield "Warning: the backup is on the leader's own disk. Set backup-url to shared storage in each member.toml here."
-    yield "Next: copy each folder to its machine, and run it there. The first start waits for all members."
+    yield "Next: copy each folder to its machine:"
     for each in members:
-        target = scp_target(each.host)
-        yield f"  scp -rp {shell_word(directory / each.folder)} {target}    # there: trimaran cluster run {each.name}"
+        yield f"  scp -rp {shell_word(directory / each.folder)} {scp_target(each.host)}"
+    yield "Run it there. The first start waits for all members."
+    yield from (f"  on {each.host}: trimaran cluster run {each.name}" for each in members)
     yield f"Then, here: {_first_use(directory)}"
 
 

@@ -1,6 +1,7 @@
 """Takes a restore to members on other machines: a folder to copy, with a script for the steps of restoring.py.
 
-Invariants: either step can be interrupted or repeated, and does nothing once the member has been switched.
+Invariants: either step can be interrupted or repeated, and does nothing once the member has been switched. A new
+machine also gets the member's other files, but none is replaced: a key there may be the only one for the old data.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ set -eu
 cd "$(dirname "$0")"
 fail() {{ echo "Error: $1" >&2; exit 1; }}
 put_in_place() {{ cp -p "$1" next.toml; sync; mv next.toml ../{CONFIG_FILE}; sync; }}
-[ ! -e switched ] || {{ echo "Done. This member has already been switched."; exit 0; }}
+[ ! -e switched ] || {{ rm -rf files; echo "Done. This member has already been switched."; exit 0; }}
 for lock in ../{LOG_FILE} "$data/lock"; do
   [ ! -e "$lock" ] || ! command -v flock >/dev/null || flock -n "$lock" true || fail "stop the member first"
 done
@@ -29,6 +30,9 @@ case $1 in
   prepare)
     if [ ! -e prepared ] && [ ! -e ready ]; then
       is_complete || fail "the copy is incomplete: repeat it"
+      for file in files/*; do
+        [ ! -f "$file" ] || [ -e "../${{file#*/}}" ] || {{ cp -p "$file" next; sync; mv next "../${{file#*/}}"; }}
+      done
       # Under other names, so that a repeated and interrupted copy cannot damage them.
       cp -p marked.toml waiting.toml
       cp -p restored.toml ready.toml
@@ -36,7 +40,8 @@ case $1 in
       [ ! -d data ] || mv data ready
     fi
     put_in_place waiting.toml
-    touch prepared ;;
+    touch prepared
+    rm -rf files ;;
   switch)
     [ -e prepared ] || fail "first run the step 'prepare' for every member"
     if [ -d ready ]; then
@@ -61,6 +66,9 @@ def parcel_of(member: MemberFolder, label: str) -> Path:
 def write_steps(member: MemberFolder, parcel: Path) -> None:
     text = read_text(member.file)
     write_all({parcel / "restored.toml": text, parcel / "marked.toml": f"{RESTORE_MARK} = true\n{text}"})
+    for path in member.folder.glob("[!.]*"):
+        if path.is_file() and not path.name.startswith((CONFIG_FILE, LOG_FILE)):
+            write_all({parcel / "files" / path.name: read_text(path)})
     sizes = " &&\n".join(
         f"  [ $(wc -c < {shell_word(path.relative_to(parcel))}) -eq {path.stat().st_size} ]"
         for path in sorted(parcel.rglob("*"))
@@ -76,6 +84,7 @@ def instructions(members: Sequence[MemberFolder], label: str) -> Iterator[str]:
 
     yield "Copy the restore to every machine. This also keeps the old members from starting:"
     for each in members:
-        yield f"  scp -rp {shell_word(parcel_of(each, label))} {scp_target(each.host, each.name + '/')} && {step(each, 'prepare')}"
+        copy = f"scp -rp {shell_word(parcel_of(each, label))} {scp_target(each.host, each.name + '/')}"
+        yield f"  ssh {each.host} mkdir -p -m 700 {each.name} && {copy} && {step(each, 'prepare')}"
     yield "Once all of those have printed 'Done', switch the members to it:"
     yield from (f"  {step(each, 'switch')}" for each in members)

@@ -1,4 +1,4 @@
-"""`trimaran cluster restore`: every member at the same point of the backup.
+"""`trimaran cluster restore`: every member at the same point of the backup, or with the data of one store or snapshot.
 
 The steps: restore beside the old data, or into a new log; mark every member's file, so that none starts; move the old data
 aside and the new into place; and unmark the files, with a new token or log. So members with old and new data never run
@@ -12,7 +12,7 @@ import secrets
 import shutil
 import time
 from collections.abc import Sequence
-from contextlib import chdir, suppress
+from contextlib import ExitStack, chdir, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
@@ -20,6 +20,8 @@ from typing import Any, Final
 
 import click
 
+from trimaran.disk.datadir import is_used, read_format
+from trimaran.hooks.order import SharedLogError
 from trimaran.node import NodeConfig
 from trimaran_backup.catalog import Catalog, Target, only_catalog
 from trimaran_backup.errors import ArchiveError
@@ -39,11 +41,13 @@ from trimaran_cli.deployment.delivery import instructions, parcel_of, write_step
 from trimaran_cli.deployment.directory import read_text, shell_word
 from trimaran_cli.deployment.existing import Deployment, MemberFolder, maintaining, read_toml
 from trimaran_cli.deployment.members import plan_profiles, stopping_advice
+from trimaran_cli.deployment.seeding import Restore, Source
 from trimaran_cli.into_log import target_directory
-from trimaran_cli.values import PluginOption, TimeType
+from trimaran_cli.values import PluginOption, TimeType, UserPath
 from trimaran_settings.config_file import REMOVAL_MARK, RESTORE_MARK
 from trimaran_support.times import format_time
 from trimaran_tools.ownership import keeping_owner
+from trimaran_tools.restore import Restored
 from trimaran_tools.snapshot_file import RestoreError, keyring_of
 
 #: In a member's folder. It has only what the backup has too, so a failure or the next attempt deletes it.
@@ -55,7 +59,17 @@ _STAGING: Final = ".restoring"
 @click.option("--to", type=TimeType(), metavar="TIME", help="Restore the state just before this time.")
 @click.option("--to-rev", type=click.IntRange(min=1), help="Restore this revision.")
 @click.option(
-    "--from", "source", type=backup_location, metavar="URL", help="Another continuous backup, or one history in it."
+    "--from",
+    "source",
+    type=backup_location,
+    metavar="URL",
+    help="Another continuous backup, one history in it, a snapshot file, or a data directory from `trimaran salvage`.",
+)
+@click.option(
+    "--encryption-key-file",
+    type=UserPath(dir_okay=False, resolve_path=True, path_type=Path),
+    show_default="the cluster's, except for a snapshot file",
+    help="Key file of an encrypted --from.",
 )
 @click.option(
     "--bump-revision",
@@ -76,6 +90,7 @@ def restore(
     to: float | None,
     to_rev: int | None,
     source: str | None,
+    encryption_key_file: Path | None,
     bump_revision: int,
     order_option: Sequence[tuple[str, Any]],
     dry_run: bool,
@@ -87,19 +102,25 @@ def restore(
     if to is not None and to_rev is not None:
         raise click.UsageError("--to and --to-rev cannot be combined")
     try:
-        with maintaining(directory, is_restore=True) as deployment:
+        with maintaining(directory, is_restore=True) as deployment, ExitStack() as stack:
             _require_stopped(deployment.listed)
             members = [each for each in deployment.members if REMOVAL_MARK not in each.marks]
             changes = Changes(deployment)
             if deployment.lost:
                 _plan_without_lost(changes, deployment, members)
             target = Target(to_rev, None if to is None else int(to))
-            catalog = _history(members[0], source)
-            point = f"revision {to_rev}" if to_rev else "the latest" if to is None else format_time(int(to))
-            click.echo(f"The point to restore is {point}.")
-            if dry_run:  # the restore checks this itself, and also tries files that the listing shows as unusable
-                catalog.plan(target)
-            job = _Restore(str(catalog.folder), target, bump_revision, members)
+            if source and (Path(source).is_file() or is_used(Path(source))):
+                state = _single_state(Path(source), target, members, encryption_key_file)
+                fill = stack.enter_context(state.opened(bump_revision))
+            else:
+                catalog = _history(members[0], source)
+                point = f"revision {to_rev}" if to_rev else "the latest" if to is None else format_time(int(to))
+                click.echo(f"The point to restore is {point}.")
+                if dry_run:  # the restore checks this itself, and also tries files that the listing shows as unusable
+                    catalog.plan(target)
+                source = str(catalog.folder)
+                fill = _from_history(source, target, bump_revision, encryption_key_file)
+            job = _Restore(source, fill, members)
             if members[0].transport is None:
                 job.plan_new_log(changes, dict(order_option))
             elif order_option:
@@ -115,7 +136,7 @@ def restore(
             finally:  # or the old members might have no space to start
                 for each in () if dry_run else members:
                     shutil.rmtree(each.folder / _STAGING, ignore_errors=True)
-    except (ArchiveError, RestoreError) as error:
+    except (ArchiveError, RestoreError, SharedLogError) as error:
         raise click.ClickException(str(error)) from error
 
 
@@ -151,11 +172,39 @@ def _history(member: MemberFolder, source: str | None) -> Catalog:
     return catalog
 
 
+def _from_history(source: str, target: Target, bump_revision: int, key_file: Path | None) -> Restore:
+    def fill(config: NodeConfig) -> Restored:
+        nonlocal target  # the first call fixes the point for the others
+        keys = keyring_of(key_file or _key_file(config, "tasks.backup", "wrapper.encrypted"))
+        restored, target, _ = restore_point(source, target, config, keys, bump_revision)
+        return restored
+
+    return fill
+
+
+def _single_state(path: Path, target: Target, members: Sequence[MemberFolder], key_file: Path | None) -> Source:
+    if target != Target(None, None):
+        raise click.UsageError(f"--to and --to-rev need a continuous backup, but {path} has a single state")
+    if any(path.resolve().is_relative_to(each.folder / _STAGING) for each in members):
+        raise RestoreError(f"first move {path} out of {_STAGING}, which this command deletes")
+    if path.is_dir() and "encrypted" in read_format(path).get("wrappers", "").split(","):
+        if "encrypted" not in members[0].config.wrappers:
+            raise RestoreError(f"{path} is encrypted, but this cluster is not: use `trimaran cluster init --from`")
+        key_file = key_file or _key_file(members[0].config, "wrapper.encrypted")
+    return Source(path, members[0].folder / key_file if key_file else None)
+
+
+def _key_file(config: NodeConfig, *plugins: str) -> Path | None:
+    tables = [config.plugin_options.get(name, {}) for name in plugins]
+    return next(
+        (Path(file).expanduser() for each in tables if (file := each.get("key_file") or each.get("key-file"))), None
+    )
+
+
 @dataclass
 class _Restore:
     source: str
-    target: Target
-    bump_revision: int
+    fill: Restore
     members: Sequence[MemberFolder]
     token: str = field(default_factory=lambda: secrets.token_hex(16))
 
@@ -233,10 +282,7 @@ class _Restore:
             self._restore(member, replace(member.config, data_dir=made, order="raft", state_cache_dir=None))
 
     def _restore(self, member: MemberFolder, config: NodeConfig) -> None:
-        """The first call fixes the point for the others."""
-        tables = [config.plugin_options.get(name, {}) for name in ("tasks.backup", "wrapper.encrypted")]
-        keys = keyring_of(next(filter(None, (each.get("key_file") or each.get("key-file") for each in tables)), None))
-        restored, self.target, _ = restore_point(self.source, self.target, config, keys, self.bump_revision)
+        restored = self.fill(config)
         click.echo(f"Restored revision {restored.revision}{f' for {member.name}' if member.transport else ''}.")
 
     def _mark(self) -> None:

@@ -1,6 +1,7 @@
 """Runs members as child processes, until a signal arrives or all have exited.
 
-A member that fails at the common start stops the others. One that exits later is reported, and is not restarted.
+A member that fails at the cluster's first start stops the others, which would wait for it. Any other member that exits is
+reported, and is not restarted.
 """
 
 from __future__ import annotations
@@ -20,8 +21,10 @@ from typing import BinaryIO, Final
 import click
 import trio
 
+from trimaran.disk.datadir import is_used
 from trimaran_cli.deployment.directory import members_in, require_no_copy, shell_word
 from trimaran_cli.deployment.plan import CONFIG_FILE, LOG_FILE
+from trimaran_cli.deployment.remedies import after_failed_start
 from trimaran_cli.deployment.waiting import report_waiting
 from trimaran_client.file_locks import LockFile, is_locked
 from trimaran_settings.config_file import MARKS, REMOVAL_MARK
@@ -34,7 +37,7 @@ _PROGRAM: Final = (sys.executable, "-P", "-m", "trimaran_cli.deployment.child")
 
 
 class Runner:
-    """Prints `greeting` once all members serve clients."""
+    """Prints `greeting` once all members that have not failed serve clients."""
 
     def __init__(self, directory: Path, greeting: str) -> None:
         self._directory = directory
@@ -42,7 +45,9 @@ class Runner:
         self._starting = set(filterfalse(_is_removed, members_in(directory)))
         #: Each folder that has been started. Its scope is cancelled once its member has exited, or is to stop.
         self._members: dict[Path, trio.CancelScope] = {}
-        self._failures: list[str] = []
+        self._failures: dict[Path, str] = {}
+        self._serving: set[Path] = set()
+        self._is_first_start = not any((each / LOG_FILE).exists() or is_used(each / "data") for each in self._starting)
 
     async def run(self) -> None:
         """Raises ClickException or OSError, possibly in a group, if a member has failed."""
@@ -57,7 +62,7 @@ class Runner:
                     await self._follow_folders(members)
                 listening.cancel_scope.cancel()
         if self._failures:
-            raise click.ClickException("; ".join(self._failures))
+            raise click.ClickException("; ".join(self._failures.values()))
 
     async def _follow_folders(self, nursery: trio.Nursery) -> None:
         while True:
@@ -68,6 +73,7 @@ class Runner:
             for folder in list(filter(_is_removed, self._members)):
                 click.echo(f"{folder} was removed.")
                 self._members.pop(folder).cancel()
+                self._failures.pop(folder, None)
                 self._started(folder)
             if all(scope.cancel_called for scope in self._members.values()):
                 return
@@ -100,14 +106,16 @@ class Runner:
                     waiting.cancel_scope.cancel()
                 if status:
                     click.echo(f"{folder} (pid {process.pid}) is {status.decode()}")
+                    self._serving.add(folder)
                     self._started(folder)
                 self._exited(folder, await process.wait(), was_ready=bool(status))
             finally:
+                self._serving.discard(folder)
                 if process.returncode is None:
                     await self._stop(folder, process)
 
     def _started(self, folder: Path) -> None:
-        if self._starting == {folder}:
+        if self._starting == {folder} and self._serving:
             click.echo(self._greeting)
         self._starting.discard(folder)
 
@@ -121,10 +129,18 @@ class Runner:
             self._started(folder)
             return
         if not was_ready:
-            raise click.ClickException(f"{_ending(folder, code)} before it was ready: {reason}")
+            self._failed_to_start(folder, f"{_ending(folder, code)} before it was ready: {reason}")
+            return
         click.echo(f"{_ending(folder, code)}. Restart it with: trimaran cluster run {shell_word(folder)}", err=True)
         if code:
-            self._failures.append(_ending(folder, code))
+            self._failures[folder] = _ending(folder, code)
+
+    def _failed_to_start(self, folder: Path, failure: str) -> None:
+        if self._is_first_start or folder not in self._starting:
+            raise click.ClickException(failure)
+        click.echo("\n".join([failure, *after_failed_start(folder)]), err=True)
+        self._failures[folder] = failure
+        self._started(folder)
 
     async def _stop(self, folder: Path, process: trio.Process) -> None:
         with trio.CancelScope(shield=True):
@@ -134,7 +150,7 @@ class Runner:
                 await process.wait()
             process.kill()
             if (code := await process.wait()) not in (0, -signal.SIGTERM) and folder in self._members:
-                self._failures.append(_ending(folder, code))
+                self._failures[folder] = _ending(folder, code)
 
 
 def _is_removed(folder: Path) -> bool:

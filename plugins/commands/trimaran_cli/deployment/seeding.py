@@ -59,18 +59,18 @@ class Source:
             raise RestoreError(f"{path} is encrypted: pass its --encryption-key-file")
 
     @contextmanager
-    def opened(self) -> Iterator[Restore]:
+    def opened(self, bump_revision: int = 0) -> Iterator[Restore]:
         if not self.path.is_dir():
-            yield partial(run_restore, self.path, keys=self.keys)
+            yield partial(run_restore, self.path, keys=self.keys, bump_revision=bump_revision)
         elif is_locked(self.path / LOCK):
             with temporary_folder() as folder:
                 trio.run(self._save, folder / "snapshot.db")
                 click.echo(f"Warning: {self.path} is open. Its writes from now on are not copied.", err=True)
-                yield partial(run_restore, folder / "snapshot.db", keys=self.keys)
+                yield partial(run_restore, folder / "snapshot.db", keys=self.keys, bump_revision=bump_revision)
         else:
             with read_closed_store(self.path, self._options) as read:
                 state = StateSource(str(self.path), lambda _scratch: nullcontext(read))
-                yield lambda config: trio.run(restore_state, state, config)
+                yield lambda config: trio.run(restore_state, state, config, bump_revision)
 
     async def _save(self, file: Path) -> None:
         encoder = None if self.keys is None else StreamEncoder(self.keys.active())
