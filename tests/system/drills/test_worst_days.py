@@ -156,5 +156,6 @@ def test_unsuitable_source_changes_nothing(tmp_path):
     before = files(prod)
     assert "single state" in cli("cluster", "restore", prod, "--from", tmp_path / "lone", "--to-rev", 2, code=2)
     assert "may lack writes" in cli("cluster", "restore", prod, "--from", prod / "m1/data", code=1)
-    assert "not a snapshot" in cli("cluster", "restore", prod, "--from", prod / "m1/member.toml", code=1)
+    for flags in ([], ["--dry-run"]):
+        assert "snapshot" in cli("cluster", "restore", prod, "--from", prod / "m1/member.toml", *flags, code=1)
     assert files(prod) == before

@@ -33,7 +33,7 @@ from trimaran_settings.record import read_record
 from trimaran_support.temporary import temporary_folder
 from trimaran_tools.closed_store import read_closed_store
 from trimaran_tools.restore import Restored, StateSource, restore_state, run_restore
-from trimaran_tools.snapshot_file import RestoreError, keyring_of
+from trimaran_tools.snapshot_file import RestoreError, check_kind, keyring_of
 
 _ENCRYPTED: Final = "wrapper.encrypted"
 #: Creates one member's data directory.
@@ -61,6 +61,7 @@ class Source:
     @contextmanager
     def opened(self, bump_revision: int = 0) -> Iterator[Restore]:
         if not self.path.is_dir():
+            check_kind(self.path, self.keys)
             yield partial(run_restore, self.path, keys=self.keys, bump_revision=bump_revision)
         elif is_locked(self.path / LOCK):
             with temporary_folder() as folder:
