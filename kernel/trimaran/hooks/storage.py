@@ -237,6 +237,27 @@ def reclaim(state: StateStore) -> bool:
     return isinstance(state, ReclaimingState) and state.reclaim()
 
 
+@runtime_checkable
+class EstimatingState(Protocol):
+    """An optional part of a StateStore whose files can be much larger than a snapshot of them."""
+
+    def install_bytes(
+        self, buckets: Mapping[str, Iterable[tuple[bytes, bytes]]], revisions: Iterable[Revision]
+    ) -> int | None:
+        """How much the files would grow at the peak of an `install` of this content; None if that is unknown.
+
+        It is called like a writing method, and only if disk space is short. The content does not change.
+        """
+        ...
+
+
+def install_bytes(
+    state: StateStore, buckets: Mapping[str, Iterable[tuple[bytes, bytes]]], revisions: Iterable[Revision]
+) -> int | None:
+    """Call the store's `install_bytes`, if it has one."""
+    return state.install_bytes(buckets, revisions) if isinstance(state, EstimatingState) else None
+
+
 class LargeState(Protocol):
     """Optional parts of a StateStore, for states whose values do not fit in memory. A store may have either method.
 

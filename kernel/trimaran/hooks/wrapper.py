@@ -21,6 +21,7 @@ from trimaran.hooks.storage import (
     StateStore,
     StoreSize,
     index_records,
+    install_bytes,
     read_revisions,
     reclaim,
 )
@@ -149,6 +150,11 @@ class ForwardingState:
 
     def defragment(self) -> None:
         self.inner.defragment()
+
+    def install_bytes(
+        self, buckets: Mapping[str, Iterable[tuple[bytes, bytes]]], revisions: Iterable[Revision]
+    ) -> int | None:
+        return install_bytes(self.inner, buckets, revisions)
 
     def reclaim(self) -> bool:
         return reclaim(self.inner)

@@ -91,6 +91,11 @@ class EncryptedState(ForwardingState):
     def snapshot(self) -> StateSnapshot:
         return _EncryptedSnapshot(self.inner.snapshot(), self._keys)
 
+    def install_bytes(self, buckets: Mapping[str, Pairs], revisions: Iterable[Revision]) -> int | None:
+        key = self._keys.active()
+        sealed = {bucket: _seal_when_read(key, bucket, pairs) for bucket, pairs in buckets.items()}
+        return super().install_bytes(sealed, _seal_in_parts(key, revisions))
+
     def install(self, buckets: Mapping[str, Pairs], revisions: Iterable[Revision]) -> None:
         key = self._keys.active()
         kept = self._older_log_keys(key)

@@ -9,6 +9,7 @@ which replaces the old one.
 
 from __future__ import annotations
 
+import mmap
 import os
 import threading
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -36,9 +37,12 @@ from trimaran_lmdb.records import (
     revision_of,
     revision_row,
 )
+from trimaran_support.page_count import PageCount
 
 _T = TypeVar("_T")
 
+#: What a revision takes in its leaf page besides its value: a header, its position and a page number.
+_NODE_BYTES: Final = 34
 #: How much a snapshot may make the file grow; the size of the state, if that is larger.
 SNAPSHOT_GROWTH_BYTES: Final = 1 << 30
 _STATE: Final = StoreKind("state", ("revisions", "pairs"))
@@ -152,6 +156,18 @@ class LmdbState:
 
     def snapshot(self) -> LmdbSnapshot:
         return LmdbSnapshot(self._file, self._snapshots, self._growth_bytes)
+
+    def install_bytes(self, buckets: Mapping[str, Iterable[tuple[bytes, bytes]]], revisions: Iterable[Revision]) -> int:
+        """The size of the new file. A row that does not fit into a page twice has its own pages."""
+        pages = PageCount(mmap.PAGESIZE)
+        for _, value in map(revision_row, revisions):
+            size = len(value) + _NODE_BYTES
+            if 2 * size + _NODE_BYTES < mmap.PAGESIZE:
+                pages.add(size)
+            else:
+                pages.add(_NODE_BYTES, size // mmap.PAGESIZE + 1)
+        pages.add_buckets(buckets)
+        return pages.size_bytes
 
     def install(self, buckets: Mapping[str, Iterable[tuple[bytes, bytes]]], revisions: Iterable[Revision]) -> None:
         def fill(env: lmdb.Environment, tables: dict[str, Any]) -> None:

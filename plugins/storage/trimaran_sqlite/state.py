@@ -21,7 +21,7 @@ from typing import Any, TypeVar
 from trimaran.hooks.storage import StorageError, StoreSize
 from trimaran.mvcc.batch import WriteBatch
 from trimaran.mvcc.revision import Revision, in_parts
-from trimaran_sqlite import covering, space
+from trimaran_sqlite import covering, installation, space
 from trimaran_sqlite.database import ReadOnlyDatabase, Writer, connect_reader, storage_errors
 from trimaran_sqlite.record_reader import NOWHERE, RecordReader, read_records
 from trimaran_sqlite.rows import COLUMNS, INDEX_COLUMNS, check_positions, index_records, parameters, records
@@ -62,6 +62,7 @@ T = TypeVar("T")
 
 class SqliteState:
     __slots__ = (
+        "_appendable",
         "_covering",
         "_lock",
         "_path",
@@ -84,6 +85,9 @@ class SqliteState:
         self._reader = self._read_only.connection
         self._record_reader = RecordReader(path)
         self._covering = covering.CoveringIndex()
+        #: The snapshot for which `install_bytes` has assumed that the stored records are kept. For any other, deleting
+        #: some of them could write much more than deleting all.
+        self._appendable: bytes | None = None
 
     def _writing(self) -> Writer:
         """The writer. The first call creates the file, or recovers and migrates it; before that it is only read."""
@@ -197,13 +201,28 @@ class SqliteState:
         self._truncation_due = True
         return SqliteSnapshot(self._writing().path, self._snapshots)
 
+    def install_bytes(self, buckets: Mapping[str, Iterable[tuple[bytes, bytes]]], revisions: Iterable[Revision]) -> int:
+        applied, buckets = installation.identify(buckets)
+        with storage_errors(self._path, "estimating the size of a snapshot"):
+            peak_bytes, appends = installation.estimate(self._writing(), buckets, revisions)
+        self._appendable = applied if appends else None
+        return peak_bytes
+
     def install(self, buckets: Mapping[str, Iterable[tuple[bytes, bytes]]], revisions: Iterable[Revision]) -> None:
         writer = self._writing()
+        applied, buckets = installation.identify(buckets)
+        appends, self._appendable = applied == self._appendable, None
+        rest = _sourced(revisions)
         try:
             with writer.transaction("installing a snapshot", 0) as connection:
-                connection.execute("DELETE FROM revisions")
+                if appends:
+                    differing, rest = installation.skip_stored(writer, rest)
+                    if differing is not None:
+                        connection.execute("DELETE FROM revisions WHERE position >= ?", (differing,))
+                else:
+                    connection.execute("DELETE FROM revisions")
                 connection.execute("DELETE FROM pairs")
-                _insert(connection, _sourced(revisions))
+                _insert(connection, rest)
                 for bucket, pairs in buckets.items():
                     connection.executemany(_PUT, _sourced((bucket, key, value) for key, value in pairs))
         except _SourceError as carrier:

@@ -129,17 +129,24 @@ class Repair:
         return FetchedState(snapshot, file)
 
     async def replace(self, fetched: FetchedState | None, dispose: Callable[[Sequence[Path]], None]) -> None:
-        """Replace the state durably; None leaves it empty. `dispose` must move or delete the old files, and may block."""
+        """Replace the state durably; None leaves it empty. `dispose` must move or delete the old files, and may block.
+
+        Raises NoSpaceError, with the state left empty, if the new one does not fit.
+        """
         await self._stores.state_worker.run(partial(self._replace, fetched, dispose))
 
     def _replace(self, fetched: FetchedState | None, dispose: Callable[[Sequence[Path]], None]) -> None:
         try:
-            pairs, revisions = ({}, ()) if fetched is None else read_state(fetched.meta, fetched.file)
             if fetched is not None:
+                with fetched.file.preview() as reader:
+                    pairs, _ = read_state(fetched.meta, reader)
                 applied = dict(pairs[meta.BUCKET]).get(meta.APPLIED_KEY, meta.encode_applied(0, 0))
                 if meta.decode_applied(applied) != fetched.meta[:2]:
                     raise DumpError(f"the snapshot is not of entry {fetched.meta.index}: its sender is faulty")
             self._stores.reopen_state(dispose)
+            if fetched is not None:
+                fetched.file.check_installation(self._stores.state)
+            pairs, revisions = ({}, ()) if fetched is None else read_state(fetched.meta, fetched.file)
             self._stores.state.install(pairs, revisions)
         except (DumpError, OSError) as error:
             raise StorageError(f"the state in {self._path} cannot be replaced: {error}") from error

@@ -6,6 +6,7 @@ repair.py has the mechanism.
 from __future__ import annotations
 
 import errno
+import itertools
 import shutil
 from collections.abc import Sequence
 from functools import partial
@@ -115,6 +116,17 @@ class Repairs:
     async def replace_state(self, repair: Repair, reason: str) -> None:
         await repair.begin(reason, self._delete_kept)
         await self._wait(reason)
+        tried_bytes = 0
+        for attempt in itertools.count(_PROMPT_REPAIRS):
+            try:
+                await self._fetch_and_install(repair, reason)
+            except NoSpaceError as error:
+                self._log.warning("repair_waiting", reason=str(error), seconds=delay_s(attempt), next_step=_DISK_ADVICE)
+                tried_bytes = await self._wait_for_space(delay_s(attempt), tried_bytes)
+            else:
+                return
+
+    async def _fetch_and_install(self, repair: Repair, reason: str) -> None:
         try:
             fetched = await self._fetch(repair, is_suspicion(reason))
         except OutdatedError as error:

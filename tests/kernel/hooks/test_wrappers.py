@@ -15,7 +15,15 @@ from tests.servers import child_environment
 from trimaran.hooks import wrapper
 from trimaran.hooks.loader import PluginError
 from trimaran.hooks.order import AskableLog, SharedLog
-from trimaran.hooks.storage import LargeState, LogStore, ReclaimingState, StateSnapshot, StateStore, StorageError
+from trimaran.hooks.storage import (
+    EstimatingState,
+    LargeState,
+    LogStore,
+    ReclaimingState,
+    StateSnapshot,
+    StateStore,
+    StorageError,
+)
 from trimaran.hooks.wrapper import ForwardingLog, ForwardingSharedLog, Wrapper, WrapperPlugin
 from trimaran_testing.recording import KeptLog
 
@@ -33,7 +41,7 @@ def fake(interface):
     return type("Fake", (), {name: mock.Mock() for name in [*methods(interface), "cluster_id"]})()
 
 
-class WholeState(StateStore, ReclaimingState, LargeState, Protocol):
+class WholeState(StateStore, EstimatingState, ReclaimingState, LargeState, Protocol):
     """A state store with its optional parts."""
 
 

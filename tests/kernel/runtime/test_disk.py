@@ -22,6 +22,8 @@ from trimaran.runtime.node import NodeError, open_node
 from trimaran.runtime.storage.spool import IncomingFile, Spool
 from trimaran.runtime.storage.stores import open_stores
 from trimaran.runtime.storage.wrappers import Wrappers
+from trimaran_encrypted.cipher import new_key
+from trimaran_encrypted.key_file import KeyFile, write_key_file
 from trimaran_testing.cluster import open_cluster
 from trimaran_testing.recording import KeptLog
 
@@ -137,6 +139,28 @@ def test_snapshot_for_a_member_waits_for_space(full, free_mib, event, tmp_path):
             await until(lambda: any(name == event and "not enough disk space" in str(said) for name, said in log.lines))
             assert await put(cluster.leader, b"k")
             disk.room += 20 * MIB
+            await until(lambda: "m2" in cluster.nodes and not disk.used)
+
+    trio.run(main)
+
+
+@pytest.mark.parametrize(("storage", "is_encrypted"), [("sqlite", False), ("sqlite", True), ("lmdb", False)])
+def test_snapshot_is_refused_if_its_bytes_fit_but_its_pages_do_not(storage, is_encrypted, tmp_path):
+    async def main():
+        disk, log = SmallDisk(RESERVE_BYTES + (5 if storage == "sqlite" else 3) * MIB, only="m2"), KeptLog()
+        chosen = {"heartbeat_interval_s": 0.05, "election_timeout_s": 0.5, "wrappers": [disk.plugin]}
+        if is_encrypted:
+            write_key_file(tmp_path / "data.key", KeyFile(key := new_key(), (key,)))
+            chosen["wrappers"].insert(0, "encrypted")
+            chosen["plugin_options"] = {"wrapper.encrypted": {"key_file": str(tmp_path / "data.key")}}
+        async with open_cluster(1, tmp_path, log=log, storage=storage, **chosen) as cluster:
+            for n in range(270):
+                assert await put(cluster.leader, b"k%d" % n, bytes(8200))
+            request = pb.MemberAddRequest(peerURLs=["local://m2:1"], isLearner=True)
+            await call(cluster.leader, "/etcdserverpb.Cluster/MemberAdd", request)
+            cluster.add("m2")
+            await until(lambda: any(name == "snapshot_refused" for name, _ in log.lines))
+            disk.room += 10 * MIB
             await until(lambda: "m2" in cluster.nodes and not disk.used)
 
     trio.run(main)

@@ -375,6 +375,19 @@ async def test_damaged_files_are_deleted_if_the_disk_is_nearly_full(tmp_path, mo
 
 
 @under_trio
+async def test_repair_waits_until_the_pages_of_its_snapshot_fit(tmp_path, monkeypatch):
+    monkeypatch.setattr(IncomingFile, "is_space_short", lambda _: True)
+    async with filled(tmp_path) as cluster:
+        with monkeypatch.context() as patch:
+            patch.setattr("trimaran_sqlite.state.SqliteState.install_bytes", lambda *_: 1 << 60)
+            await lose_a_record(node := cluster.nodes[name := follower(cluster)])
+            node.store_failed("state", StorageCorruptError("damaged"))
+            await cluster.until(lambda: "not enough disk space" in str(cluster.events.named("repair_waiting")))
+        await cluster.until(lambda: cluster.events.named("repair_finished"))
+        assert await value_at(cluster, name) == VALUE
+
+
+@under_trio
 async def test_member_whose_disk_fails_waits_longer_before_each_snapshot(tmp_path, monkeypatch):
     def fail(_file, _data):
         raise OSError(errno.EIO, "Input/output error")

@@ -13,7 +13,6 @@ from typing import Protocol
 
 import trio
 
-from trimaran.disk.space import NoSpaceError
 from trimaran.hooks.log import Logger
 from trimaran.hooks.storage import StorageError
 from trimaran.hooks.transport import Link, LinkError
@@ -26,6 +25,7 @@ from trimaran.runtime.links.greeting import OutdatedError, Purpose, RemovedError
 from trimaran.runtime.links.peers import Peers
 from trimaran.runtime.storage.spool import SpooledSnapshot
 from trimaran.runtime.storage.stores import StoreWork
+from trimaran.state.dump import DumpError
 
 
 class SnapshotsOwner(Protocol):
@@ -139,7 +139,7 @@ class Snapshots:
                 await self._receive(link, sender)
                 ok = True
                 await transfer.acknowledge(link)
-        except (NoSpaceError, OSError) as error:
+        except (StorageError, DumpError, OSError) as error:
             self._owner.log.warning("snapshot_refused", reason=str(error))
             raise LinkError(f"{link.remote}: the snapshot cannot be stored here: {error}") from error
         finally:
@@ -151,8 +151,10 @@ class Snapshots:
         try:
             if (received.message.sender, received.message.to) != (sender, owner.member.id):
                 raise LinkError(f"{link.remote}: the snapshot's sender or receiver does not match the link")
-            if files.directory is not None:  # the store holds a second copy until it has grown to the new size
-                files.check(max(0, received.size_bytes - owner.member.stored_bytes))
+            if received.file.is_space_short():  # the store holds a second copy until it has grown to the new size
+                await self._store_work.check_installation(
+                    received.file, received.size_bytes - owner.member.stored_bytes
+                )
         except BaseException:
             received.close()
             raise

@@ -23,6 +23,7 @@ from trimaran.hooks.storage import (
     StorageCorruptError,
     StoreSize,
     index_records,
+    install_bytes,
     read_revisions,
     reclaim,
 )
@@ -276,6 +277,10 @@ class CheckedState:
     def defragment(self) -> None:
         with self.noting_damage():
             self.inner.defragment()
+
+    def install_bytes(self, buckets: Mapping[str, Pairs], revisions: Iterable[Revision]) -> int | None:
+        with self.noting_damage():
+            return install_bytes(self.inner, buckets, revisions)
 
     def reclaim(self) -> bool:
         with self.noting_damage():

@@ -8,6 +8,7 @@ from __future__ import annotations
 import os
 from collections import deque
 from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 from typing import IO, BinaryIO, Final
@@ -15,11 +16,11 @@ from typing import IO, BinaryIO, Final
 from trimaran.disk.paced import paced_temporary_file
 from trimaran.disk.scratch import scratch_directory
 from trimaran.disk.space import RESERVE_BYTES, NoSpaceError, check_space
-from trimaran.hooks.storage import StateSnapshot, StorageError
+from trimaran.hooks.storage import StateSnapshot, StateStore, StorageError, install_bytes
 from trimaran.runtime.base.jobs import StoreJobs
 from trimaran.runtime.base.system import System
 from trimaran.runtime.storage.wrappers import NO_WRAPPERS, Wrappers
-from trimaran.state.dump import dump
+from trimaran.state.dump import dump, read_parts
 
 #: Writes a snapshot to a file, a bounded part per step.
 WriteSnapshot = Callable[[StateSnapshot, IO[bytes]], Iterator[None]]
@@ -27,6 +28,9 @@ WriteSnapshot = Callable[[StateSnapshot, IO[bytes]], Iterator[None]]
 #: A received snapshot is stored in files of at least this size, and of this share of the files before them.
 _PIECE_BYTES_MIN: Final = 2 * 1024 * 1024
 _PIECE_SHARE: Final = 1 / 32
+#: No installation takes more than this many times its snapshot's size. SQLite stores a key three times, in pages that may
+#: be half empty, and then in two files.
+_EXPANSION_MAX: Final = 16
 
 
 class Spool:
@@ -118,7 +122,7 @@ def write_dump(snapshot: StateSnapshot, file: IO[bytes]) -> Iterator[None]:
 
 
 class IncomingFile:
-    """A received snapshot, written once and then read once. All methods block.
+    """A received snapshot, written once and then read once, not counting previews. All methods block.
 
     It consists of several files, and each is freed when it has been read. So its space is available to the store that
     installs it, and the disk needs space for one copy, not for two.
@@ -129,6 +133,7 @@ class IncomingFile:
         self._spool = spool
         self._pieces: deque[BinaryIO] = deque()
         self._piece_end = 0
+        self._frees = True
         self._place: Path | None = None
 
     def write(self, data: bytes) -> None:
@@ -146,13 +151,43 @@ class IncomingFile:
         for piece in self._pieces:
             piece.seek(0)
 
+    @contextmanager
+    def preview(self) -> Iterator[IncomingFile]:
+        """A reader that frees nothing. Use it before `read`."""
+        reader = IncomingFile(self._spool)
+        reader._pieces, reader._frees = self._pieces.copy(), False
+        yield reader
+        self.rewind()
+
+    def is_space_short(self) -> bool:
+        """Whether installing this could fill the disk, in the worst case. Raises OSError."""
+        try:
+            self._spool.check(_EXPANSION_MAX * self.size)
+        except NoSpaceError:
+            return True
+        return False
+
+    def check_installation(self, state: StateStore, growth_bytes: int | None = None) -> None:
+        """Raises NoSpaceError unless `state` has space to install this; StorageError, DumpError, OSError.
+
+        `growth_bytes` is what a store without an estimate needs besides the space of this file.
+        """
+        if self.is_space_short():  # only then, because an estimate reads everything
+            with self.preview() as reader:
+                peak_bytes = install_bytes(state, *read_parts(reader))
+            needed = growth_bytes if peak_bytes is None else peak_bytes - int(self.size * (1 - _PIECE_SHARE))
+            if needed is not None:
+                self._spool.check(max(0, needed))
+
     def read(self, size: int, /) -> bytes:
         data = b""
         while len(data) < size and self._pieces:
             if more := self._pieces[0].read(size - len(data)):
                 data += more
-            else:
+            elif self._frees:
                 self._pieces.popleft().close()
+            else:
+                self._pieces.popleft()
         return data
 
     def close(self) -> None:

@@ -32,7 +32,7 @@ from trimaran.runtime.base.jobs import StoreJobs
 from trimaran.runtime.base.system import SYSTEM
 from trimaran.runtime.base.worker import Arrivals, Worker
 from trimaran.runtime.storage.checked_state import CheckedState
-from trimaran.runtime.storage.spool import Spool, SpooledSnapshot, WriteSnapshot, write_dump
+from trimaran.runtime.storage.spool import IncomingFile, Spool, SpooledSnapshot, WriteSnapshot, write_dump
 from trimaran.runtime.storage.wrappers import NO_WRAPPERS, Wrappers, open_wrappers
 
 LOG_ADVICE: Final = (
@@ -301,7 +301,7 @@ class StoresOwner(Protocol):
 class StoreWork:
     """Long work on the state store, outside the loop."""
 
-    def __init__(self, stores: StoreJobs, files: Spool, turns: StoresOwner) -> None:
+    def __init__(self, stores: Stores, files: Spool, turns: StoresOwner) -> None:
         self.files = files
         self.wrappers = files.wrappers
         self._stores = stores
@@ -347,6 +347,11 @@ class StoreWork:
 
         metrics.defragmenting += 1
         self._stores.state_worker.submit(job, lambda result: turns.in_turn(partial(finished, result)))
+
+    async def check_installation(self, file: IncomingFile, growth_bytes: int) -> None:
+        """See IncomingFile."""
+        stores = self._stores
+        await stores.state_worker.run(lambda: file.check_installation(stores.state, growth_bytes))
 
     def peer_snapshot(self, done: Callable[[SpooledSnapshot | Exception], None]) -> None:
         """A snapshot for another member, in trimaran's own format."""
