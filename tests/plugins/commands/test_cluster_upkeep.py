@@ -89,7 +89,7 @@ def test_removal_revokes_every_certificate_that_the_user_ever_had(prod, is_old):
         assert ("Restart" in cli("cluster", "remove-user", copy, "app")) == is_old
         assert (revoked(copy), roles(copy), len(issued)) == (issued, before, 2)
         assert "client-crl-file" in tomllib.loads((copy / "hosts/m2/member.toml").read_text())
-    cli("cluster", "add-user", copy, "app")
+    assert re.search(r"scp \S+/ca.crl \S+/policy.toml", cli("cluster", "add-user", copy, "app"))
     assert serial_number(copy / "users/app/app.crt") not in issued
 
 

@@ -189,13 +189,21 @@ class Credentials:
                 f"Copy any to {self._deployment.directory} and repeat this, or do not use the name again."
             )
 
+    def resend_revocations(self, changes: Changes, name: str) -> None:
+        """A machine that has missed them must not get a policy that gives the name new permissions."""
+        if self._revoked & self.serial_numbers_of(name):
+            self._write_lists(changes, self._lists(self._deployment.members), self._revoked, "repeat the revocations")
+
+    def _write_lists(self, changes: Changes, paths: Sequence[Path], revoked: set[int], purpose: str) -> None:
+        text = self.authority.revocation_list(revoked)
+        changes.write({path: text + self._lists_of_others(path) for path in paths}, purpose)
+
     def revoke(self, changes: Changes, name: str, members: Sequence[MemberFolder]) -> None:
         """`members` get the new list."""
         setting, lists = self._side.setting, self._lists(members)
         key, revoked = setting.replace("_", "-"), self._revoked | self.serial_numbers_of(name)
         self._warn_if_unrecorded(changes, name)
-        text = self.authority.revocation_list(revoked)
-        changes.write({path: text + self._lists_of_others(path) for path in lists}, f"revoke {name}'s certificates")
+        self._write_lists(changes, lists, revoked, f"revoke {name}'s certificates")
         # Files from before 0.5 lack the setting, unless an earlier command, which may have been interrupted, has added it.
         if older := [each.file for each in members if each.values[setting] in (None, "", lists[0].name)]:
             changes.edit(older, partial(_set_file, key, lists[0].name), f"set {key}")

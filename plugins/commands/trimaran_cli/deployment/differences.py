@@ -117,7 +117,8 @@ def _summary(member: MemberFolder) -> Summary:
 
 
 def _files(member: MemberFolder, reported: Summary) -> Iterator[Difference]:
-    for name, facts in _summary(member).items():
+    """Revocations come first, because a newer policy may give a revoked user's name to a successor."""
+    for name, facts in sorted(_summary(member).items(), key=lambda each: not _revokes(each[1])):
         if name not in reported:
             evidence = "it was started with other settings"
             yield Difference(f"{member.name} does not use {name}", evidence, _restart(member, name), _revokes(facts))

@@ -93,6 +93,8 @@ def _plan_profile(changes: Changes, deployment: Deployment, name: str, *, rekey:
         require_distinct(name, {"root", "ca", *holders, *(path.name for path in folder.parent.glob("*"))})
     elif not certificate.exists():
         changes.notes.append(f"{name}'s earlier key stays valid. To revoke it, use `trimaran cluster renew --rekey`.")
+    if not rekey:
+        credentials.resend_revocations(changes, name)
     if rekey or not certificate.exists():
         issued = credentials.authority.issue(name, [CLIENT])
         credentials.record(changes, [issued.certificate])
