@@ -119,7 +119,7 @@ class SqliteState:
 
         try:
             if batch.dropped:
-                self._truncation_due = True
+                self._truncation_due, self._appendable = True, None
                 self._shrink(1 + len(batch.dropped) // _DROPS_PER_STEP)
             self._covering.after_commit(writer, batch.record_bytes)
         except StorageError:

@@ -128,14 +128,24 @@ class Repair:
             )
         return FetchedState(snapshot, file)
 
-    async def replace(self, fetched: FetchedState | None, dispose: Callable[[Sequence[Path]], None]) -> None:
+    async def replace(
+        self,
+        fetched: FetchedState | None,
+        dispose: Callable[[Sequence[Path]], None],
+        make_space: Callable[[int | None], None],
+    ) -> None:
         """Replace the state durably; None leaves it empty. `dispose` must move or delete the old files, and may block.
 
-        Raises NoSpaceError, with the state left empty, if the new one does not fit.
+        `make_space` then gets the store's estimate, if there is one. If it raises NoSpaceError, the state is left empty.
         """
-        await self._stores.state_worker.run(partial(self._replace, fetched, dispose))
+        await self._stores.state_worker.run(partial(self._replace, fetched, dispose, make_space))
 
-    def _replace(self, fetched: FetchedState | None, dispose: Callable[[Sequence[Path]], None]) -> None:
+    def _replace(
+        self,
+        fetched: FetchedState | None,
+        dispose: Callable[[Sequence[Path]], None],
+        make_space: Callable[[int | None], None],
+    ) -> None:
         try:
             if fetched is not None:
                 with fetched.file.preview() as reader:
@@ -144,8 +154,8 @@ class Repair:
                 if meta.decode_applied(applied) != fetched.meta[:2]:
                     raise DumpError(f"the snapshot is not of entry {fetched.meta.index}: its sender is faulty")
             self._stores.reopen_state(dispose)
-            if fetched is not None:
-                fetched.file.check_installation(self._stores.state)
+            file = fetched.file if fetched else None
+            make_space(file.bytes_to_install(self._stores.state) if file and file.is_space_short() else None)
             pairs, revisions = ({}, ()) if fetched is None else read_state(fetched.meta, fetched.file)
             self._stores.state.install(pairs, revisions)
         except (DumpError, OSError) as error:

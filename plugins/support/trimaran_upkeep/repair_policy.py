@@ -16,7 +16,7 @@ from typing import Final
 import trio
 
 from trimaran.disk.fsync import fsync_dir, replace_file
-from trimaran.disk.space import RESERVE_BYTES, NoSpaceError
+from trimaran.disk.space import RESERVE_BYTES, NoSpaceError, check_space
 from trimaran.hooks.storage import LogContents, StorageError
 from trimaran.hooks.transport import LinkError
 from trimaran.runtime.base.config import AUTO
@@ -122,7 +122,7 @@ class Repairs:
                 await self._fetch_and_install(repair, reason)
             except NoSpaceError as error:
                 self._log.warning("repair_waiting", reason=str(error), seconds=delay_s(attempt), next_step=_DISK_ADVICE)
-                tried_bytes = await self._wait_for_space(delay_s(attempt), tried_bytes)
+                tried_bytes = await self._wait_for_space(delay_s(attempt), tried_bytes, deletes_kept=False)
             else:
                 return
 
@@ -137,14 +137,21 @@ class Repairs:
             raise NodeRemovedError(f"{error}, so it is not repaired: {await self._leave(repair)}") from error
         await self._resources.stores.state_worker.run(self._record)  # each snapshot counts, even if it is not installed
         if fetched is not None:
-            await repair.replace(fetched, partial(self._set_aside, fetched.file.size))
+            await self._replace(repair, fetched)
+
+    async def _replace(self, repair: Repair, fetched: FetchedState | None) -> None:
+        # An interruption may mean that the estimate was too low, so the second attempt needs a wide margin.
+        margin = 4 if (self._path / KEPT).exists() else 1
+        await repair.replace(
+            fetched, self._set_aside, partial(self._make_space, fetched.file.size if fetched else 0, margin)
+        )
 
     async def _leave(self, repair: Repair) -> str:
         """Returns the next step."""
         if self._resources.config.initial_cluster_state != AUTO or self._resources.stores.data_dir is None:
             return f"move {self._path} aside; to rejoin, it must be added again with `member add`"
         mark_removed(self._path)
-        await repair.replace(None, partial(self._set_aside, 0))
+        await self._replace(repair, None)
         unmark_repairing(self._path)
         return "at its next start it joins as a new member"
 
@@ -168,7 +175,7 @@ class Repairs:
                     disk_failures += 1
                     self._log.warning("repair_waiting", reason=str(error), seconds=seconds, next_step=_DISK_ADVICE)
                     if is_full:
-                        tried_bytes = await self._wait_for_space(seconds, tried_bytes)
+                        tried_bytes = await self._wait_for_space(seconds, tried_bytes, deletes_kept=True)
                     else:
                         await trio.sleep(seconds)
                     break
@@ -188,14 +195,14 @@ class Repairs:
             pause_s = min(2 * pause_s, _PAUSE_MAX_S)
             silence_s = min(2 * silence_s, _SILENCE_MAX_S) if is_slow else silence_s
 
-    async def _wait_for_space(self, seconds: float, tried_bytes: int) -> int:
+    async def _wait_for_space(self, seconds: float, tried_bytes: int, *, deletes_kept: bool) -> int:
         """Wait for `seconds`, or for clearly more free space than any attempt had. Returns the new `tried_bytes`.
 
         That maximum keeps a disk whose usage fluctuates from causing a snapshot at each peak.
         """
         worker = self._resources.stores.state_worker
         tried_bytes = max(tried_bytes, await worker.run(self._free_bytes))
-        if (self._path / KEPT).exists():  # left by an interrupted installation
+        if deletes_kept and (self._path / KEPT).exists():  # left by an interrupted installation
             await worker.run(self._give_up_kept)
         for _ in range(round(seconds)):
             await trio.sleep(1)
@@ -223,8 +230,7 @@ class Repairs:
             elif folder.exists():
                 shutil.rmtree(folder)
 
-    def _set_aside(self, snapshot_bytes: int, files: Sequence[Path]) -> None:
-        """Keep the files if the new state has space to be installed and to grow."""
+    def _set_aside(self, files: Sequence[Path]) -> None:
         kept, moving = self._path / KEPT, self._path / _MOVING
         is_repeated = kept.exists()  # an installation was interrupted, so these are not the damaged files
         target = kept if is_repeated else moving
@@ -235,13 +241,19 @@ class Repairs:
             else:
                 file.rename(moving / file.name)
         target.rename(kept)
-        # A store can be several times as large as its snapshot, and the old one shows how much. An interruption may mean
-        # that this estimate was too low, so the second attempt needs a wide margin.
-        needed_bytes = snapshot_bytes + max(snapshot_bytes, sum(file.stat().st_size for file in kept.iterdir()))
-        if (
-            self._resources.host.system.free_bytes(self._path)
-            < (4 if is_repeated else 1) * needed_bytes + RESERVE_BYTES
-        ):
+        fsync_dir(self._path)
+
+    def _make_space(self, snapshot_bytes: int, margin: int, estimated_bytes: int | None) -> None:
+        """Keep the damaged files if the new state has space to grow, or would not even fit without them."""
+        if not (kept := self._path / KEPT).exists():  # the store has no files
+            return
+        free_bytes = self._resources.host.system.free_bytes(self._path)
+        kept_bytes = sum(file.stat().st_size for file in kept.iterdir())
+        if estimated_bytes is not None:
+            check_space(self._path, free_bytes, estimated_bytes + RESERVE_BYTES - kept_bytes, "the repaired state")
+        # A store can be several times as large as its snapshot, and the old one shows how much.
+        needed_bytes = max(margin * (snapshot_bytes + max(snapshot_bytes, kept_bytes)), estimated_bytes or 0)
+        if free_bytes < needed_bytes + RESERVE_BYTES:
             self._give_up_kept()
         else:
             self._log.info("damaged_files_kept", path=str(kept), next_step="delete them when they are no longer needed")

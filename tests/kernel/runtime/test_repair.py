@@ -382,7 +382,8 @@ async def test_repair_waits_until_the_pages_of_its_snapshot_fit(tmp_path, monkey
             patch.setattr("trimaran_sqlite.state.SqliteState.install_bytes", lambda *_: 1 << 60)
             await lose_a_record(node := cluster.nodes[name := follower(cluster)])
             node.store_failed("state", StorageCorruptError("damaged"))
-            await cluster.until(lambda: "not enough disk space" in str(cluster.events.named("repair_waiting")))
+            await cluster.until(lambda: str(cluster.events.named("repair_waiting")).count("not enough disk space") > 1)
+            assert (tmp_path / name / "damaged/state.db").exists()
         await cluster.until(lambda: cluster.events.named("repair_finished"))
         assert await value_at(cluster, name) == VALUE
 

@@ -167,17 +167,17 @@ class IncomingFile:
             return True
         return False
 
-    def check_installation(self, state: StateStore, growth_bytes: int | None = None) -> None:
-        """Raises NoSpaceError unless `state` has space to install this; StorageError, DumpError, OSError.
+    def bytes_to_install(self, state: StateStore) -> int | None:
+        """What `state` needs besides the space of this file; None if unknown. Raises StorageError, DumpError, OSError."""
+        with self.preview() as reader:
+            peak_bytes = install_bytes(state, *read_parts(reader))
+        return None if peak_bytes is None else max(0, peak_bytes - int(self.size * (1 - _PIECE_SHARE)))
 
-        `growth_bytes` is what a store without an estimate needs besides the space of this file.
-        """
+    def check_installation(self, state: StateStore, growth_bytes: int = 0) -> None:
+        """Raises NoSpaceError unless `state` has space to install this. `growth_bytes` is for a store without an estimate."""
         if self.is_space_short():  # only then, because an estimate reads everything
-            with self.preview() as reader:
-                peak_bytes = install_bytes(state, *read_parts(reader))
-            needed = growth_bytes if peak_bytes is None else peak_bytes - int(self.size * (1 - _PIECE_SHARE))
-            if needed is not None:
-                self._spool.check(max(0, needed))
+            needed = self.bytes_to_install(state)
+            self._spool.check(max(0, growth_bytes) if needed is None else needed)
 
     def read(self, size: int, /) -> bytes:
         data = b""
