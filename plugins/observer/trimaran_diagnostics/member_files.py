@@ -78,6 +78,12 @@ def _revoked(path: Path) -> list[str]:
 
 
 def _revoked_keys(path: Path) -> list[str]:
-    lines = text_of(path.read_bytes()).splitlines() if path.exists() else []
+    if not path.exists():
+        return []
+    lines = text_of(path.read_bytes()).splitlines()
     keys = list(filter(None, (line.partition("#")[0].strip() for line in lines)))
-    return [REVOKES + key for key in keys] if all(re.fullmatch("[0-9a-f]{64}", key) for key in keys) else [UNREADABLE]
+    return (
+        [REVOKES + key for key in keys]
+        if lines and all(re.fullmatch("[0-9a-f]{64}", key) for key in keys)
+        else [UNREADABLE]
+    )

@@ -1,5 +1,6 @@
 """The record of certificates, a new member's settings, and the differences from a cluster, without running one."""
 
+import re
 import shutil
 from dataclasses import replace
 from unittest.mock import Mock
@@ -145,13 +146,19 @@ def test_each_difference_in_the_members_has_a_command(prod, change, expected):
         assert "other:" not in difference.next_step
 
 
+def test_replacement_copies_nothing_to_the_member_that_leaves(prod, capsys):
+    joining = _placed(Deployment(prod), "m3", "127.0.0.3", None)
+    _add(Deployment(prod), Mock(members=list), joining, replaces="m2", dry_run=False)
+    assert re.findall(r":(m\d)/", capsys.readouterr().out) == ["m1"]
+
+
 def test_expiring_users_and_damaged_files_are_reported(prod, monkeypatch):
     with monkeypatch.context() as patch:
         patch.setattr(certificates, "CERTIFICATE_DAYS", 3)
         cli("cluster", "add-user", prod, "ada")
     shutil.rmtree(prod / "users")
     (prod / "hosts/m1/policy.toml").write_text("roles = 1")
-    expected = ["m1 cannot load policy.toml", "the certificate of the user ada needs a renewal"]
+    expected = ["m1 cannot load policy.toml", "the certificate of the user ada must be renewed"]
     assert [each.summary for each in problems_within(Deployment(prod))] == expected
     cli("cluster", "renew", prod)
     assert [each.summary for each in problems_within(Deployment(prod))] == expected[:1]

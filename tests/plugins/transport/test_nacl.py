@@ -267,6 +267,9 @@ def test_the_list_may_be_missing_or_have_comments_and_windows_line_ends(tmp_path
     assert read_revoked_keys(path) == frozenset()
     path.write_text(f"# removed\r\n\r\n{'ab' * 32} # m2\r\n {'cd' * 32}", encoding="utf-8-sig")
     assert read_revoked_keys(path) == {"ab" * 32, "cd" * 32}
+    path.write_text("")
+    with pytest.raises(TransportError, match="is empty"):
+        read_revoked_keys(path)
 
 
 @pytest.mark.parametrize("damage", [b"ab" * 31, b"AB" * 32, b"\xff", bytes(65), "folder", "dangling link"])

@@ -79,6 +79,7 @@ def test_doctor_names_the_files_that_a_machine_lacks(site, tmp_path):
     assert site.findings() == {}
     assert site.ctl("get", "k", "--command-timeout=1s", profile=older / "client").exit_code != 0
 
+    assert "m1 rejects root's certificate" in cli("cluster", "add-user", older, "eve", code=1)
     shutil.copytree(site.prod / "client", older / "client", dirs_exist_ok=True)
     site.prod, before = older, files(older)
     assert "revocations that this directory lacks" in site.cluster("add-user", "eve", code=1)
@@ -98,11 +99,16 @@ def test_removed_member_that_has_returned_is_reported_and_locked_out(site):
     site.follow(found)
     returned.wait()
     offset = (log := site.machines / "m1/member.log").stat().st_size
-    site.start("m2")
+    refused = site.start("m2")
     wait_for(
         "its refusal", lambda: re.search(rb"peer_refused.*revoked|revoked.*peer_refused", log.read_bytes()[offset:])
     )
     assert (site.findings(), "m2" in site.ctl("member", "list").stdout) == ({}, False)
+    refused.terminate()
+    refused.wait()
+    site.cluster("add-member", "m3", "--host", "127.0.0.2")
+    site.cluster("remove-member", "m2")
+    assert "unstarted" in site.ctl("member", "list").stdout, "its successor at the same address stays"
 
 
 @pytest.mark.parametrize("site", ["postgresql"], indirect=True)
@@ -113,3 +119,12 @@ def test_repeated_removal_fails_while_the_member_still_uses_the_database(site):
     site.runners[1].terminate()
     site.runners[1].wait()
     site.cluster("remove-member", "m2")
+
+
+@pytest.mark.parametrize("site", ["tls"], indirect=True)
+def test_expired_root_certificate_is_not_mistaken_for_a_revoked_one(site, monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr("trimaran_cli.deployment.certificates.CERTIFICATE_DAYS", -0.5)
+        site.cluster("renew")
+    assert "Not checked" in site.cluster("renew")
+    assert site.ctl("get", "k").exit_code == 0

@@ -36,7 +36,10 @@ _MESSAGE_BYTES_MAX = 2**31 - 1
 
 #: The remedy for each error whose etcd message does not give one.
 _NEXT: tuple[tuple[type[ApiError], str], ...] = (
-    (NotSent, "check --endpoints (or ETCDCTL_ENDPOINTS), that a server is listening, and whether it needs TLS"),
+    (
+        NotSent,
+        "check --endpoints (or ETCDCTL_ENDPOINTS), that a server is listening, and whether it needs TLS or another --cert",
+    ),
     (ConnectionLost, "the request may have been applied: check before you retry"),
     (errors.NotSupportedForLearner, "add a voting member to --endpoints"),
     (errors.UserEmpty, "pass --user NAME, or the --cert or --auth-jwt-token that the cluster's policy requires"),

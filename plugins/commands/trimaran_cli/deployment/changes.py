@@ -33,9 +33,10 @@ dry_run_flag = click.option("--dry-run", is_flag=True, help="Only show what woul
 
 
 class Changes:
-    """Attributes: `notes` are printed at the end."""
+    """Attributes: `notes` are printed at the end. No files are copied to the member that is `leaving`."""
 
-    def __init__(self, deployment: Deployment) -> None:
+    def __init__(self, deployment: Deployment, leaving: str = "") -> None:
+        self._leaving = leaving
         self.notes: list[str] = []
         self._deployment = deployment
         self._steps: list[tuple[str, Callable[[], object]]] = []
@@ -110,6 +111,8 @@ class Changes:
             click.echo(note)
 
     def _copy_command(self, member: MemberFolder) -> str | None:
+        if member.name == self._leaving:
+            return None
         files = [shell_word(path) for path in self._files if member.is_remote and path.is_relative_to(member.folder)]
         return f"  scp {' '.join(files)} {scp_target(member.host, member.name + '/')}" if files else None
 

@@ -12,9 +12,9 @@ import click
 
 from trimaran.api.errors import ApiError
 from trimaran.api.gotext import escaped
-from trimaran_cli.deployment.differences import Difference, LiveState, differences, problems_within
+from trimaran_cli.deployment.differences import Difference, LiveState, differences, problems_within, rejected_root
 from trimaran_cli.deployment.existing import Deployment, maintaining
-from trimaran_cli.deployment.live import LiveCluster, connect_as_root
+from trimaran_cli.deployment.live import LiveCluster, connect_as_root, rejects_root
 
 
 class Comparison(NamedTuple):
@@ -30,6 +30,9 @@ def compare(deployment: Deployment, endpoints: Sequence[str] = ()) -> Comparison
     try:
         live = _observe(deployment, endpoints)
     except (ApiError, OSError, ValueError) as error:  # a command must work with a stopped cluster or a broken profile
+        for member in deployment.members if isinstance(error, ApiError) else ():
+            if member.is_remote and rejects_root(deployment, member):
+                within += rejected_root(deployment, member)
         return Comparison(within, [f"whether the cluster matches its directory ({error})"])
     silent = ", ".join(each.name for each in live.members if each.has_started and each.id not in live.files)
     unchecked = [f"the files of {silent} (no response, or a release before 0.6)"] if silent else []
@@ -54,7 +57,7 @@ def compared(directory: Path) -> Iterator[Deployment]:
     with maintaining(directory) as deployment:
         found, unchecked = compare(deployment)
         for each in found:
-            click.echo(escaped(f"Before this command: {each.summary}. To fix that, {each.next_step}."), err=True)
+            click.echo(escaped(f"Found: {each.summary}. Unless this command fixes that, {each.next_step}."), err=True)
         for text in unchecked:
             click.echo(escaped(f"Not checked: {text}"), err=True)
         if any(each.is_directory_outdated for each in found):

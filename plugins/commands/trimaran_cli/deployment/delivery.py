@@ -88,3 +88,4 @@ def instructions(members: Sequence[MemberFolder], label: str) -> Iterator[str]:
         yield f"  ssh {each.host} mkdir -p -m 700 {each.name} && {copy} && {step(each, 'prepare')}"
     yield "Once all of those have printed 'Done', switch the members to it:"
     yield from (f"  {step(each, 'switch')}" for each in members)
+    yield f"Once the members serve, delete {members[0].folder.parents[1] / RESTORED_FOLDER}: it has copies of their data and keys."

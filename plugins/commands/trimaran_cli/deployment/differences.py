@@ -16,7 +16,7 @@ from trimaran_cli.deployment.changes import scp_target
 from trimaran_cli.deployment.directory import shell_word
 from trimaran_cli.deployment.existing import Deployment, MemberFolder
 from trimaran_cli.deployment.issued import certificates_in, lists_in, newest_by_holder, recorded
-from trimaran_cli.deployment.plan import CONFIG_FILE, PROFILE, USERS_FOLDER
+from trimaran_cli.deployment.plan import CONFIG_FILE, ISSUED_FILE, PROFILE, USERS_FOLDER
 from trimaran_client.values_cluster import Member
 from trimaran_diagnostics.member_files import REVOKES, UNREADABLE, Summary, summarize
 from trimaran_policy.roles import parse
@@ -84,9 +84,9 @@ def _membership(deployment: Deployment, member: MemberFolder, entry: Member | No
     elif member.transport and _differ(wanted := config.initial_advertise_peer_urls, entry.peer_urls):
         update = f"`trimaran member update {entry.id:x} --peer-urls {shlex.quote(','.join(wanted))}`"
         step = f"if it has moved, run {update}; otherwise correct {member.file}"
-        yield Difference(f"{name} has another peer URL", _both(wanted, entry.peer_urls), step)
+        yield Difference(f"{name} has a different peer URL", _both(wanted, entry.peer_urls), step)
     elif entry.client_urls and _differ(wanted := config.advertise_client_urls or entry.client_urls, entry.client_urls):
-        yield Difference(f"{name} has another client URL", _both(wanted, entry.client_urls), _restart(member))
+        yield Difference(f"{name} has a different client URL", _both(wanted, entry.client_urls), _restart(member))
 
 
 def _differ(wanted: Iterable[str], found: Iterable[str]) -> bool:
@@ -124,7 +124,7 @@ def _files(member: MemberFolder, reported: Summary) -> Iterator[Difference]:
             yield Difference(f"{member.name} does not use {name}", evidence, _restart(member, name), _revokes(facts))
             continue
         ours, theirs = sorted({*facts} - {*reported[name]}), sorted({*reported[name]} - {*facts})
-        sides = ("the directory's", ours), ("the member's", theirs)
+        sides = ("the file here", ours), (f"the file on {member.host}", theirs)
         evidence = "; ".join(f"only {whose} {', '.join(each[:_FACTS_SHOWN])}" for whose, each in sides if each)
         if _revokes(theirs) or UNREADABLE in ours:
             source = scp_target(member.host, f"{member.name}/{name}")
@@ -152,21 +152,39 @@ def problems_within(deployment: Deployment) -> Iterator[Difference]:
         for name, reason in damaged.items():
             step = "correct it, or restore it from a copy; a running member uses the version that it last loaded"
             yield Difference(f"{member.name} cannot load {name}", f"{member.folder / name} {reason}", step)
-    yield from _expiring_users(deployment)
+    try:
+        yield from _expiring_users(deployment)
+    except ValueError as error:
+        yield Difference(f"{ISSUED_FILE} is damaged", str(error), "restore it from a copy")
+
+
+def rejected_root(deployment: Deployment, member: MemberFolder) -> Iterator[Difference]:
+    """For a member that has revoked root's certificate."""
+    serials = {each.serial_number for _, each in certificates_in(deployment.directory / PROFILE.parent / "root.crt")}
+    if not serials & _revoked_clients(deployment):
+        copy = f"`scp {scp_target(member.host, f'{member.name}/ca.crl')} {shell_word(member.folder)}`"
+        step = f"use the current directory, or run {copy} and {_command(deployment, 'renew', '--rekey', 'root')}"
+        summary, evidence = f"{member.name} rejects root's certificate", "the directory has not revoked it"
+        yield Difference(summary, evidence, step, is_directory_outdated=True)
+
+
+def _revoked_clients(deployment: Deployment) -> set[int]:
+    revoked = set[int]()
+    for member in deployment.members:
+        with suppress(ValueError):  # `problems_within` reports it
+            revoked.update(each.serial_number for _, found in lists_in(member.folder / "ca.crl") for each in found)
+    return revoked
 
 
 def _expiring_users(deployment: Deployment) -> Iterator[Difference]:
     """The members report their own certificates."""
     directory = deployment.directory
     issuers = {each.subject for _, each in certificates_in(directory / PROFILE.parent / "ca.crt")}
-    revoked = set[int]()
-    for member in deployment.members:
-        with suppress(ValueError):  # it was reported above
-            revoked.update(each.serial_number for _, found in lists_in(member.folder / "ca.crl") for each in found)
+    revoked = _revoked_clients(deployment)
     known = list(recorded(directory).values())
     known += [each for path in directory.glob(f"{USERS_FOLDER}/*/*.crt") for _, each in certificates_in(path)]
     valid = (each for each in known if each.issuer in issuers and each.serial_number not in revoked)
     for name, newest in newest_by_holder(valid).items():
         if (ends_at := newest.not_valid_after_utc) < datetime.now(UTC) + _EXPIRY:
             evidence, step = f"it is valid until {ends_at:%Y-%m-%d}", f"run {_command(deployment, 'renew')}"
-            yield Difference(f"the certificate of the user {name} needs a renewal", evidence, step)
+            yield Difference(f"the certificate of the user {name} must be renewed", evidence, step)

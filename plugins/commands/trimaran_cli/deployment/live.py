@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import json
+import socket
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
+from pathlib import Path
 from typing import Final
 
 import click
@@ -17,6 +19,7 @@ from trimaran_cli.deployment.differences import LiveState
 from trimaran_cli.deployment.existing import Deployment, MemberFolder
 from trimaran_cli.deployment.plan import PROFILE
 from trimaran_client.blocking.opening import BlockingRemoteClient
+from trimaran_client.remote.certificates import client_context
 from trimaran_client.values_cluster import Member
 
 _PATIENCE_S: Final = 60.0
@@ -57,8 +60,24 @@ class LiveCluster:
         wait_until(lambda: not (entry := self.entry_of(member)) or self._client.cluster.remove(entry.id), "the cluster")
 
 
+def _root_files(deployment: Deployment) -> list[Path]:
+    return [deployment.directory / PROFILE.parent / name for name in ("ca.crt", "root.crt", "root.key")]
+
+
+def rejects_root(deployment: Deployment, member: MemberFolder) -> bool:
+    """A member closes the connection of a revoked certificate after the handshake. Other mistakes cause a TLS alert."""
+    ca, cert, key = _root_files(deployment)
+    with (
+        suppress(OSError),
+        socket.create_connection((member.host, member.ports[0]), 2) as plain,
+        client_context(ca, cert, key).wrap_socket(plain, server_hostname=member.host) as secure,
+    ):
+        return not secure.recv(1)
+    return False
+
+
 def connect_as_root(deployment: Deployment, endpoints: Sequence[str]) -> BlockingRemoteClient:
-    ca, cert, key = (deployment.directory / PROFILE.parent / name for name in ("ca.crt", "root.crt", "root.key"))
+    ca, cert, key = _root_files(deployment)
     return connect_blocking(endpoints, ca_file=ca, cert_file=cert, key_file=key, dial_timeout_s=2, timeout_s=10)
 
 

@@ -150,7 +150,7 @@ def _has_other_contents(folder: Path) -> bool:
 
 def _add(deployment: Deployment, cluster: LiveCluster, member: Member, *, dry_run: bool, replaces: str = "") -> bool:
     """Returns False if the operator has yet to start it."""
-    changes, name, begun = Changes(deployment), member.name, deployment.member(member.name)
+    changes, name, begun = Changes(deployment, leaving=replaces), member.name, deployment.member(member.name)
     others = [each for each in deployment.members if each.name != name]
     if begun and REMOVAL_MARK in begun.marks:
         raise click.ClickException(f"the removal of {name} has not finished: repeat that command first")
@@ -232,6 +232,8 @@ def _remove(deployment: Deployment, cluster: LiveCluster, member: MemberFolder, 
     if not dry_run and not (others and any(map(cluster.is_serving, deployment.without(name)))):
         raise click.ClickException(f"{name} cannot be removed, because no other member is serving")
     entry = cluster.entry_of(member)
+    if entry and any(each.entry_in([entry]) for each in deployment.without(name)):
+        entry = None  # its successor at the same address, which has not started yet
     if transport and (is_present or member.is_lost or entry):
         changes.step(f"remove {name} from the cluster", partial(cluster.remove, member, deployment.without(name)))
     folder = changes.retire_lost(member) if member.is_lost else member.folder
@@ -269,7 +271,7 @@ def _remove(deployment: Deployment, cluster: LiveCluster, member: MemberFolder, 
         )
     if transport and deployment.members[0].is_remote:
         changes.notes.append(
-            f"Until the files are copied, {name} can rejoin. If you copy them later, first repeat this."
+            f"Until the files are copied, {name} can rejoin. If you copy them later, run this command again first."
         )
     changes.apply(dry_run=dry_run)
     if entry and not (transport or is_present or member.is_lost or dry_run) and member.is_listening:

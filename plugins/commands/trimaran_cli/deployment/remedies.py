@@ -21,7 +21,7 @@ from trimaran_cli.deployment.directory import shell_word
 from trimaran_cli.deployment.existing import MemberFolder, read_toml
 from trimaran_cli.deployment.plan import CONFIG_FILE, PROFILE, REMOVED_FOLDER, RESTORED_FOLDER
 
-_ELSEWHERE: Final = ", in the directory of `cluster init`"
+_ELSEWHERE: Final = ", in the directory that `cluster init` created"
 #: There is no advice for a member whose configuration is invalid.
 _INVALID: Final = (OSError, ValueError, StartupError, click.ClickException)
 

@@ -92,7 +92,8 @@ def _plan_profile(changes: Changes, deployment: Deployment, name: str, *, rekey:
     elif name not in holders:
         require_distinct(name, {"root", "ca", *holders, *(path.name for path in folder.parent.glob("*"))})
     elif not certificate.exists():
-        changes.notes.append(f"{name}'s earlier key stays valid. To revoke it, use `trimaran cluster renew --rekey`.")
+        command = f"trimaran cluster renew {shell_word(deployment.directory)} --rekey {name}"
+        changes.notes.append(f"{name}'s earlier key stays valid. To revoke it: {command}")
     if not rekey:
         credentials.resend_revocations(changes, name)
     if rekey or not certificate.exists():
