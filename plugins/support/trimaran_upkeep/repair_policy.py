@@ -63,6 +63,7 @@ class Repairs:
         self._log = resources.host.log
         self._path = resources.config.data_dir
         self._times: list[int] = []
+        self._was_interrupted = False
         self._logged_at: dict[str, float] = {}
 
     async def is_intact(self, own: Identity, contents: LogContents) -> bool:
@@ -115,6 +116,7 @@ class Repairs:
 
     async def replace_state(self, repair: Repair, reason: str) -> None:
         await repair.begin(reason, self._delete_kept)
+        self._was_interrupted = (self._path / KEPT).exists()
         await self._wait(reason)
         tried_bytes = 0
         for attempt in itertools.count(_PROMPT_REPAIRS):
@@ -140,11 +142,7 @@ class Repairs:
             await self._replace(repair, fetched)
 
     async def _replace(self, repair: Repair, fetched: FetchedState | None) -> None:
-        # An interruption may mean that the estimate was too low, so the second attempt needs a wide margin.
-        margin = 4 if (self._path / KEPT).exists() else 1
-        await repair.replace(
-            fetched, self._set_aside, partial(self._make_space, fetched.file.size if fetched else 0, margin)
-        )
+        await repair.replace(fetched, self._set_aside, partial(self._make_space, fetched.file.size if fetched else 0))
 
     async def _leave(self, repair: Repair) -> str:
         """Returns the next step."""
@@ -241,19 +239,29 @@ class Repairs:
             else:
                 file.rename(moving / file.name)
         target.rename(kept)
+        if self._resources.host.system.free_bytes(self._path) < RESERVE_BYTES // 2:  # not even an empty store may open
+            self._give_up_kept()
         fsync_dir(self._path)
 
-    def _make_space(self, snapshot_bytes: int, margin: int, estimated_bytes: int | None) -> None:
-        """Keep the damaged files if the new state has space to grow, or would not even fit without them."""
-        if not (kept := self._path / KEPT).exists():  # the store has no files
-            return
-        free_bytes = self._resources.host.system.free_bytes(self._path)
-        kept_bytes = sum(file.stat().st_size for file in kept.iterdir())
+    def _make_space(self, snapshot_bytes: int, estimated_bytes: int | None) -> None:
+        if (self._path / KEPT).exists():
+            self._keep_or_delete(snapshot_bytes, estimated_bytes)
+        self._check_space(estimated_bytes)  # on some file systems, a deletion frees less than the file's size
+
+    def _check_space(self, estimated_bytes: int | None, deletable_bytes: int = 0) -> None:
         if estimated_bytes is not None:
-            check_space(self._path, free_bytes, estimated_bytes + RESERVE_BYTES - kept_bytes, "the repaired state")
-        # A store can be several times as large as its snapshot, and the old one shows how much.
-        needed_bytes = max(margin * (snapshot_bytes + max(snapshot_bytes, kept_bytes)), estimated_bytes or 0)
-        if free_bytes < needed_bytes + RESERVE_BYTES:
+            needed_bytes = estimated_bytes + RESERVE_BYTES - deletable_bytes
+            check_space(self._path, self._free_bytes(), needed_bytes, "the repaired state")
+
+    def _keep_or_delete(self, snapshot_bytes: int, estimated_bytes: int | None) -> None:
+        """Keep the damaged files if the new state has space to grow, or would not even fit without them."""
+        kept = self._path / KEPT
+        kept_bytes = sum(file.stat().st_size for file in kept.iterdir())
+        self._check_space(estimated_bytes, kept_bytes)
+        # A store can be several times as large as its snapshot, and the old one shows how much. An interruption may mean
+        # that this estimate was too low, so the second attempt needs a wide margin.
+        needed_bytes = (4 if self._was_interrupted else 1) * (snapshot_bytes + max(snapshot_bytes, kept_bytes))
+        if self._resources.host.system.free_bytes(self._path) < max(needed_bytes, estimated_bytes or 0) + RESERVE_BYTES:
             self._give_up_kept()
         else:
             self._log.info("damaged_files_kept", path=str(kept), next_step="delete them when they are no longer needed")

@@ -87,7 +87,8 @@ def _make_folder(path: Path, *, is_above: bool) -> None:
         try:
             _share(path, 0o770)
         except ArchiveError:
-            path.rmdir()  # or the next attempt would use it as it is
+            with suppress(OSError):  # the first error has the advice
+                path.rmdir()  # or the next attempt would use it as it is
             raise
 
 

@@ -30,7 +30,9 @@ def read_revoked_keys(path: Path) -> frozenset[str]:
     except NotTextError as error:
         raise TransportError(f"{path}: line {error.line} {error}") from error
     if not text:
-        raise TransportError(f"{path} is empty, as after an interrupted copy: copy it again, or delete it")
+        raise TransportError(
+            f"{path} is empty, as after an interrupted copy: copy it again; delete it only if no key is revoked"
+        )
     keys = [line.partition("#")[0].strip() for line in text.splitlines()]
     for number, key in enumerate(keys, 1):
         if key and not KEY_PATTERN.fullmatch(key):  # not quoted, because it may be a secret key

@@ -384,6 +384,7 @@ async def test_repair_waits_until_the_pages_of_its_snapshot_fit(tmp_path, monkey
             node.store_failed("state", StorageCorruptError("damaged"))
             await cluster.until(lambda: str(cluster.events.named("repair_waiting")).count("not enough disk space") > 1)
             assert (tmp_path / name / "damaged/state.db").exists()
+            assert not cluster.events.named("damaged_files_deleted")
         await cluster.until(lambda: cluster.events.named("repair_finished"))
         assert await value_at(cluster, name) == VALUE
 

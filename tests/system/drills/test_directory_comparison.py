@@ -34,9 +34,10 @@ class Site:
     def cluster(self, command, *words, code=0):
         return cli("cluster", command, self.prod, *words, code=code)
 
-    def ctl(self, *words, profile=None):
+    def ctl(self, *words):
         names = {"cacert": "ca.crt", "cert": "root.crt", "key": "root.key"}
-        flags = [f"--{flag}={(profile or self.prod / 'client') / name}" for flag, name in names.items()]
+        flags = [f"--{flag}={self.prod / 'client' / name}" for flag, name in names.items()]
+        flags += ["--command-timeout=30s", "--dial-timeout=30s"]
         return CliRunner().invoke(main, [*words, *flags, f"--endpoints=https://127.0.0.1:{self.port}"])
 
     def findings(self):
@@ -66,7 +67,7 @@ def test_doctor_names_the_files_that_a_machine_lacks(site, tmp_path):
     assert site.findings() == {}
     older = shutil.copytree(site.prod, tmp_path / "older")
     site.cluster("add-user", "ada")
-    assert "m2 has not received policy.toml" in site.cluster("add-user", "bob")
+    wait_for("the warning", lambda: "m2 has not received policy.toml" in site.cluster("add-user", "bob"))
     site.cluster("remove-user", "ada")
     site.cluster("renew")
     site.cluster("renew", "--rekey", "root")
@@ -74,12 +75,14 @@ def test_doctor_names_the_files_that_a_machine_lacks(site, tmp_path):
     assert {f"m{n} has not received {name}" for n in (1, 2) for name in ("policy.toml", "ca.crl", "server.crt")} <= {
         *found
     }
-    assert site.ctl("get", "k", profile=older / "client").exit_code == 0
     site.follow(found)
     assert site.findings() == {}
-    assert site.ctl("get", "k", "--command-timeout=1s", profile=older / "client").exit_code != 0
 
-    assert "m1 rejects root's certificate" in cli("cluster", "add-user", older, "eve", code=1)
+    refusal = cli("cluster", "add-user", rescued := shutil.copytree(older, tmp_path / "rescued"), "eve", code=1)
+    shell(
+        site.machines, SCP + "; ".join(re.findall("`(.+?)`", re.search("m1 rejects root's certificate.*", refusal)[0]))
+    )
+    shell(rescued, ". client/env; trimaran get k")
     shutil.copytree(site.prod / "client", older / "client", dirs_exist_ok=True)
     site.prod, before = older, files(older)
     assert "revocations that this directory lacks" in site.cluster("add-user", "eve", code=1)
@@ -103,7 +106,7 @@ def test_removed_member_that_has_returned_is_reported_and_locked_out(site):
     wait_for(
         "its refusal", lambda: re.search(rb"peer_refused.*revoked|revoked.*peer_refused", log.read_bytes()[offset:])
     )
-    assert (site.findings(), "m2" in site.ctl("member", "list").stdout) == ({}, False)
+    assert (site.findings(), re.findall(r"\bm\d", site.ctl("member", "list").stdout)) == ({}, ["m1"])
     refused.terminate()
     refused.wait()
     site.cluster("add-member", "m3", "--host", "127.0.0.2")

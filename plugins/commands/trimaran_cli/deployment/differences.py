@@ -164,6 +164,7 @@ def rejected_root(deployment: Deployment, member: MemberFolder) -> Iterator[Diff
     if not serials & _revoked_clients(deployment):
         copy = f"`scp {scp_target(member.host, f'{member.name}/ca.crl')} {shell_word(member.folder)}`"
         step = f"use the current directory, or run {copy} and {_command(deployment, 'renew', '--rekey', 'root')}"
+        step += "; if the member's log gives a reason other than a revocation, fix that, or stop the member meanwhile"
         summary, evidence = f"{member.name} rejects root's certificate", "the directory has not revoked it"
         yield Difference(summary, evidence, step, is_directory_outdated=True)
 

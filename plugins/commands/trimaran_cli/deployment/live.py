@@ -30,8 +30,9 @@ class LiveCluster:
     def __init__(self, client: BlockingRemoteClient) -> None:
         self._client = client
 
-    def entry_of(self, member: MemberFolder) -> Member | None:
-        return member.entry_in(self.members())
+    def entry_of(self, member: MemberFolder, others: Sequence[MemberFolder] = ()) -> Member | None:
+        """Never that of one of the `others`, such as its successor at the same address."""
+        return member.entry_in(entry for entry in self.members() if not any(each.entry_in([entry]) for each in others))
 
     def members(self) -> Sequence[Member]:
         return self._client.cluster.members()
@@ -57,7 +58,9 @@ class LiveCluster:
     def remove(self, member: MemberFolder, others: Sequence[MemberFolder]) -> None:
         """The cluster refuses that if it would lose its quorum."""
         self._client.set_endpoints([each.client_url for each in others])
-        wait_until(lambda: not (entry := self.entry_of(member)) or self._client.cluster.remove(entry.id), "the cluster")
+        wait_until(
+            lambda: not (entry := self.entry_of(member, others)) or self._client.cluster.remove(entry.id), "the cluster"
+        )
 
 
 def _root_files(deployment: Deployment) -> list[Path]:
@@ -66,6 +69,12 @@ def _root_files(deployment: Deployment) -> list[Path]:
 
 def rejects_root(deployment: Deployment, member: MemberFolder) -> bool:
     """A member closes the connection of a revoked certificate after the handshake. Other mistakes cause a TLS alert."""
+    if member.values["client_cert_allowed_hostname"] or member.values["client_cert_allowed_cn"]:  # except these
+        return False
+    return all(_closes_after_handshake(deployment, member) for _ in range(2))  # a stopping member does so only once
+
+
+def _closes_after_handshake(deployment: Deployment, member: MemberFolder) -> bool:
     ca, cert, key = _root_files(deployment)
     with (
         suppress(OSError),

@@ -231,9 +231,7 @@ def _remove(deployment: Deployment, cluster: LiveCluster, member: MemberFolder, 
     others, is_present = [each for each in deployment.members if each.name != name], deployment.member(name) is not None
     if not dry_run and not (others and any(map(cluster.is_serving, deployment.without(name)))):
         raise click.ClickException(f"{name} cannot be removed, because no other member is serving")
-    entry = cluster.entry_of(member)
-    if entry and any(each.entry_in([entry]) for each in deployment.without(name)):
-        entry = None  # its successor at the same address, which has not started yet
+    entry = cluster.entry_of(member, deployment.without(name))
     if transport and (is_present or member.is_lost or entry):
         changes.step(f"remove {name} from the cluster", partial(cluster.remove, member, deployment.without(name)))
     folder = changes.retire_lost(member) if member.is_lost else member.folder
