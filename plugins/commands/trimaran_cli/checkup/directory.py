@@ -29,7 +29,7 @@ def check_directory(settings: Settings, facts: Facts) -> tuple[list[Finding], li
 
     directory = certificate.parents[1]
     if not (members_in(directory) or members_in(directory / HOSTS_FOLDER)):
-        return [], ["whether the cluster matches its directory (the profile is not in that directory)"]
+        return [], []  # a copy of the profile
     if not any(each.last.has_leader for each in facts.members):
         return [], ["whether the cluster matches its directory (there is no leader)"]
     try:
