@@ -63,7 +63,7 @@ class Repairs:
         self._log = resources.host.log
         self._path = resources.config.data_dir
         self._times: list[int] = []
-        self._was_interrupted = False
+        self._was_interrupted = self._gave_up = False
         self._logged_at: dict[str, float] = {}
 
     async def is_intact(self, own: Identity, contents: LogContents) -> bool:
@@ -116,7 +116,7 @@ class Repairs:
 
     async def replace_state(self, repair: Repair, reason: str) -> None:
         await repair.begin(reason, self._delete_kept)
-        self._was_interrupted = (self._path / KEPT).exists()
+        self._was_interrupted, self._gave_up = (self._path / KEPT).exists(), False
         await self._wait(reason)
         tried_bytes = 0
         for attempt in itertools.count(_PROMPT_REPAIRS):
@@ -229,6 +229,11 @@ class Repairs:
                 shutil.rmtree(folder)
 
     def _set_aside(self, files: Sequence[Path]) -> None:
+        if self._gave_up:  # these are not the damaged files
+            for file in files:
+                file.unlink()
+            fsync_dir(self._path)
+            return
         kept, moving = self._path / KEPT, self._path / _MOVING
         is_repeated = kept.exists()  # an installation was interrupted, so these are not the damaged files
         target = kept if is_repeated else moving
@@ -268,5 +273,6 @@ class Repairs:
         fsync_dir(self._path)
 
     def _give_up_kept(self) -> None:
+        self._gave_up = True
         self._delete_kept()
         self._log.warning("damaged_files_deleted", reason="the disk has no space for them")

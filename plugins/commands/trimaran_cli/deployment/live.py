@@ -69,7 +69,8 @@ def _root_files(deployment: Deployment) -> list[Path]:
 
 def rejects_root(deployment: Deployment, member: MemberFolder) -> bool:
     """A member closes the connection of a revoked certificate after the handshake. Other mistakes cause a TLS alert."""
-    if member.values["client_cert_allowed_hostname"] or member.values["client_cert_allowed_cn"]:  # except these
+    names = member.values["client_cert_allowed_cn"]
+    if member.values["client_cert_allowed_hostname"] or (names and "root" not in names):  # except these
         return False
     return all(_closes_after_handshake(deployment, member) for _ in range(2))  # a stopping member does so only once
 
