@@ -180,7 +180,9 @@ SCENARIOS = (plain_calls, acquire, release, lock_block, nested_blocks, dequeue, 
 
 
 @pytest.fixture(params=["embedded", "trimaran", "shared"])
-def client(request, tmp_path):
+def client(request, tmp_path, monkeypatch):
+    # Each round waits until its leases are gone, including one that is kept for reuse.
+    monkeypatch.setattr("trimaran_client.locks.spare_leases.REUSE_S_MAX", 0.05)
     if request.param == "embedded":
         opened = trimaran.open_node_blocking(data_dir=tmp_path, storage="memory")
     elif request.param == "shared":
