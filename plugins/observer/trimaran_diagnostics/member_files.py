@@ -30,8 +30,10 @@ UNREADABLE: Final = "is missing or damaged"
 def summarize(config: NodeConfig) -> Summary:
     """Empty for a member without such a folder. Relative paths begin at the working directory."""
     clients, peers = config.client_tls, config.peer_tls
+    if not clients.trusted_ca_file:
+        return {}
     folder = Path(clients.trusted_ca_file).absolute().parent
-    if not (clients.trusted_ca_file and (folder / CONFIG_FILE).exists()):
+    if not (folder / CONFIG_FILE).exists():
         return {}
     readers: dict[str | Path, Callable[[Path], list[str]]] = {
         folder / CONFIG_FILE: _members,
