@@ -12,6 +12,7 @@ from trimaran.hooks.transport import TransportError
 from trimaran_support.text import NotTextError, text_of
 
 FILE_NAME: Final = "revoked-keys"
+KEY_PATTERN: Final = re.compile(r"[0-9a-f]{64}")
 
 
 def read_revoked_keys(path: Path) -> frozenset[str]:
@@ -30,7 +31,7 @@ def read_revoked_keys(path: Path) -> frozenset[str]:
         )
     keys = [line.partition("#")[0].strip() for line in text.splitlines()]
     for number, key in enumerate(keys, 1):
-        if key and not re.fullmatch("[0-9a-f]{64}", key):  # not quoted, because it may be a secret key
+        if key and not KEY_PATTERN.fullmatch(key):  # not quoted, because it may be a secret key
             raise TransportError(
                 f"{path}: line {number} is not a public key: expected 64 lower-case hex digits (`trimaran key show`)"
             )

@@ -9,7 +9,6 @@ is overwritten.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
@@ -19,6 +18,7 @@ from trimaran.disk.datadir import make_dirs
 from trimaran.hooks.transport import KnownPeer, TransportError
 from trimaran_nacl.noise import KeyPair, fresh_key_pair, key_pair
 from trimaran_support.key_files import exposure, write_private
+from trimaran_support.revoked_keys import KEY_PATTERN
 from trimaran_support.sockets import host_and_port
 from trimaran_support.text import without_bom
 
@@ -27,7 +27,6 @@ SCHEME: Final = "nacl"
 FILE_NAME: Final = "nacl.key"
 
 _PREFIX: Final = "trimaran-nacl-secret-key-1:"
-KEY_PATTERN: Final = re.compile(r"[0-9a-f]{64}")
 
 
 def key_in(url: str) -> bytes | None:

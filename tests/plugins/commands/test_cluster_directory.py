@@ -174,7 +174,7 @@ def test_expiring_users_and_damaged_files_are_reported(prod, monkeypatch):
         ({1: {"peer-ca.crl": []}}, 0, "", False),
         ({2: {"peer-ca.crl": ["revokes 1"]}}, 0, "", False),
         ({2: {"peer-ca.crl": ["revokes 1"]}}, 0, "m1", True),
-        ({}, float("inf"), "", False),
+        ({}, None, "", False),
         ({}, 0, "", True),
     ],
     ids=["received", "not received", "silent", "silent and leaving", "no response", "older release"],

@@ -83,7 +83,8 @@ def _report(comparison: Comparison) -> None:
         click.echo(escaped(f"Not checked: {text}"), err=True)
     if any(each.is_directory_outdated for each in comparison.differences):
         raise click.ClickException("the cluster has revocations that this directory lacks, so nothing was changed")
-    if comparison.live and time.time() > comparison.live.unix_time + BACKDATED.total_seconds():
+    members_time = comparison.live.unix_time if comparison.live else None
+    if members_time is not None and time.time() > members_time + BACKDATED.total_seconds():
         raise click.ClickException(
             "this machine's clock is over a day ahead of the members', so they would reject what it signs: correct the clocks"
         )

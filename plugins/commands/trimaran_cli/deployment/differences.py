@@ -9,7 +9,6 @@ import shlex
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import chdir, suppress
 from datetime import UTC, datetime, timedelta
-from math import inf
 from typing import Final, NamedTuple
 
 from trimaran.hooks.transport import canonical
@@ -29,11 +28,14 @@ _FACTS_SHOWN: Final = 3
 
 
 class LiveState(NamedTuple):
-    """`files` has the members that have reported theirs, by ID. `unix_time` is the median of their clocks."""
+    """`files` has the members that have reported theirs, by ID.
+
+    `unix_time` is the median of the members' clocks, or None if no member has described itself.
+    """
 
     members: Sequence[Member]
     files: Mapping[int, Summary]
-    unix_time: float = inf
+    unix_time: float | None = None
 
 
 class Difference(NamedTuple):

@@ -7,7 +7,6 @@ import socket
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
-from math import inf
 from pathlib import Path
 from statistics import median_low
 from typing import Final
@@ -35,7 +34,8 @@ def observe(client: BlockingRemoteClient) -> LiveState:
         response = pb.DescribeResponse.FromString(client.backend.call("/trimaran.Diagnostics/Describe", b""))
         described = {each.member_id: json.loads(each.json) for each in response.descriptions}
     files = {member_id: each["files"] for member_id, each in described.items() if each.get("files")}
-    return LiveState(members, files, median_low([each.get("time", inf) for each in described.values()] or [inf]))
+    times = [each["time"] for each in described.values() if "time" in each]
+    return LiveState(members, files, median_low(times) if times else None)
 
 
 class LiveCluster:

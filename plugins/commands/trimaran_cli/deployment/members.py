@@ -9,7 +9,6 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 from functools import partial
-from math import inf
 from pathlib import Path
 from typing import Final
 
@@ -197,7 +196,8 @@ def _require_locked_out(deployment: Deployment, live: LiveState, name: str, leav
     is_taken = any(each.name == name for each in live.members) or deployment.member(name)
     if is_taken or not (was_removed and first.is_remote and first.transport):
         return
-    is_before_bans = live.unix_time < inf and not live.files  # its members describe themselves, but not their files
+    # Members of earlier releases describe themselves, but not their files.
+    is_before_bans = live.unix_time is not None and not live.files
     for member in () if is_before_bans else deployment.members:
         entry = None if member.name == leaving else member.entry_in(live.members)
         if entry and entry.has_started and not has_peer_revocations(member, live.files.get(entry.id, {})):
