@@ -8,14 +8,17 @@ import pytest
 import trio
 import trustme
 
+from tests.plugins.storage.encrypted.keys import add_key
 from tests.plugins.transport.certificates import member_files
 from tests.servers import free_port
 from tests.system.durability.nodes import QUIET
+from trimaran.api.learner_policy import LearnerMode, LearnerPolicy
 from trimaran.api.messages import BanRequest
 from trimaran.hooks.loader import Plugins
 from trimaran.hooks.storage import StorageForeignError
 from trimaran.hooks.transport import KnownPeer, LinkError
 from trimaran.node import check_plugins
+from trimaran.raft import Message, MessageKind
 from trimaran.runtime.base.config import AUTO, NEW, ConfigError, NodeConfig
 from trimaran.runtime.links.greeting import Greeting, Purpose
 from trimaran.runtime.node import open_node
@@ -73,6 +76,25 @@ async def ask(node, request):
         await link.aclose()
 
 
+def newcomer(tmp_path, name, founder, **changes):
+    return settings(tmp_path, name, initial_cluster=f"a={founder.initial_advertise_peer_urls[0]}", **changes)
+
+
+async def set_ban(node, name, **fields):
+    applied = trio.Event()
+    node.member.propose(Kind.BAN, BanRequest(name=name, **fields).SerializeToString(), lambda _: applied.set())
+    await applied.wait()
+
+
+async def ask_as(node, config):
+    urls = tuple(config.initial_advertise_peer_urls)
+    return await ask(node, JoinRequest(config.initial_cluster_token, config.name, urls, 1).encode())
+
+
+def names(members):
+    return sorted(each.name for each in members)
+
+
 @pytest.mark.parametrize(
     "wrong",
     [
@@ -110,22 +132,79 @@ def test_banned_name_is_not_admitted_until_the_ban_is_lifted(overtakes, tmp_path
     async def main():
         async with alone(config) as node:
 
-            def ban(done=lambda _: None, **fields):
-                node.member.propose(Kind.BAN, BanRequest(name="b", **fields).SerializeToString(), done)
-
-            async def apply(**fields):
-                ban(lambda _: applied.set(), **fields)
-                await (applied := trio.Event()).wait()
+            def ban():
+                node.member.propose(Kind.BAN, BanRequest(name="b").SerializeToString(), lambda _: None)
 
             with monkeypatch.context() as patch:
                 if overtakes:
                     patch.setattr(Admission, "_replaced_by", lambda *_: ban() or [])
                 else:
-                    await apply()
+                    await set_ban(node, "b")
                 assert "removed permanently" in (await ask(node, request)).reason
             assert len(node.member.machine.members) == 1
-            await apply(lift=True)
+            await set_ban(node, "b", lift=True)
             assert (await ask(node, request)).standing is Standing.ADMITTED
+
+    run(main)
+
+
+def test_member_that_has_not_applied_a_ban_does_not_admit_the_name(tmp_path, monkeypatch):
+    """The lagging member is a learner, so that the leader commits the ban without it."""
+    config = settings(tmp_path)
+    learner = newcomer(tmp_path, "c", config, learner_policy=LearnerPolicy(LearnerMode.READ_ONLY))
+
+    async def main():
+        async with alone(config) as leader, open_node(learner, log=QUIET) as lagging:
+            send, members = leader.peers.send, leader.member.machine.members
+
+            def send_no_entries(to, message, **options):
+                if not (isinstance(message, Message) and message.kind is MessageKind.APPEND):
+                    send(to, message, **options)
+
+            monkeypatch.setattr(leader.peers, "send", send_no_entries)
+            await set_ban(leader, "b")
+            removed = members.removed()
+            assert "removed permanently" in (await ask_as(lagging, newcomer(tmp_path, "b", config))).reason
+            assert not lagging.member.machine.members.is_banned("b")
+            assert names(members.all()) == ["a", "c"]
+            assert members.removed() == removed, "b must not be added, even briefly"
+
+    run(main)
+
+
+def test_ban_and_its_lifting_survive_restarts_of_an_encrypted_member(tmp_path):
+    add_key(key_file := tmp_path / "data.key")
+    options = {"wrapper.encrypted": {"key_file": str(key_file)}}
+    config = settings(tmp_path, wrappers=("encrypted",), plugin_options=options)
+    banned = newcomer(tmp_path, "b", config)
+
+    async def main():
+        async with alone(config) as node:
+            await set_ban(node, "b")
+        async with open_node(config, log=QUIET) as node:
+            assert "removed permanently" in (await ask_as(node, banned)).reason
+            await set_ban(node, "b", lift=True)
+        async with open_node(config, log=QUIET) as node:
+            assert (await ask_as(node, banned)).standing is Standing.ADMITTED
+
+    run(main)
+
+
+def test_forced_cluster_keeps_its_bans_and_readmits_the_other_members(tmp_path):
+    config = settings(tmp_path)
+    banned, other = (newcomer(tmp_path, name, config) for name in "bc")
+
+    async def main():
+        async with alone(config) as node, open_node(other, log=QUIET):
+            await set_ban(node, "b")
+        other.data_dir.rename(tmp_path / "aside")
+        async with open_node(replace(config, force_new_cluster=True), log=QUIET) as node:
+            assert "removed permanently" in (await ask_as(node, banned)).reason
+            assert names(node.member.machine.members.all()) == ["a"]
+        async with open_node(config, log=QUIET) as node, open_node(other, log=QUIET) as rejoined:
+            assert "removed permanently" in (await ask_as(node, banned)).reason
+            assert rejoined.member.machine.members.is_banned("b")
+            assert names(node.member.machine.members.voters()) == ["a", "c"]
 
     run(main)
 
