@@ -13,9 +13,9 @@ import pytest
 from tests.plugins.commands.composed import cli, files, interruptions, revoked, serial_number
 from tests.plugins.commands.composed import prod as prod
 from trimaran_cli.deployment import certificates
-from trimaran_cli.deployment.differences import LiveState, differences, problems_within
+from trimaran_cli.deployment.differences import LiveState, _summary, differences, problems_within
 from trimaran_cli.deployment.existing import Deployment, read_toml
-from trimaran_cli.deployment.members import _add, _placed, _require_locked_out
+from trimaran_cli.deployment.members import _add, _leaving, _placed, _remove, _require_locked_out
 from trimaran_client.remote.certificates import client_context
 from trimaran_client.values_cluster import Member
 
@@ -167,23 +167,65 @@ def test_expiring_users_and_damaged_files_are_reported(prod, monkeypatch):
     assert [each.summary for each in problems_within(Deployment(prod))] == expected[:1]
 
 
-@pytest.mark.parametrize(
-    ("files", "unix_time", "leaving", "is_allowed"),
-    [
-        ({1: {"peer-ca.crl": ["revokes 1"]}}, 0, "", True),
-        ({1: {"peer-ca.crl": []}}, 0, "", False),
-        ({2: {"peer-ca.crl": ["revokes 1"]}}, 0, "", False),
-        ({2: {"peer-ca.crl": ["revokes 1"]}}, 0, "m1", True),
-        ({}, None, "", False),
-        ({}, 0, "", True),
-    ],
-    ids=["received", "not received", "silent", "silent and leaving", "no response", "older release"],
-)
-def test_removed_name_is_reused_only_after_its_revocation(prod, monkeypatch, files, unix_time, leaving, is_allowed):
-    summary = {"peer-ca.crl": ["revokes 1"], "ca.crl": ["revokes 2"]}
-    monkeypatch.setattr("trimaran_cli.deployment.differences._summary", lambda _: summary)
-    deployment = Deployment(prod)
-    deployment.removed = [SimpleNamespace(name="m3")]
-    live = LiveState([SimpleNamespace(id=1, name="m1", has_started=True)], files, unix_time)
-    with nullcontext() if is_allowed else pytest.raises(click.ClickException, match="could return"):
-        _require_locked_out(deployment, live, "m3", leaving)
+def without_m3(path, *flags, before_removal=lambda: None):
+    """Returns m2's summary from before the removal, and the state of a cluster that has received all files."""
+    cli("cluster", "init", path, "--hosts", "127.0.0.1,127.0.0.2,127.0.0.3", "--backup-url", path.parent / "b", *flags)
+    before_removal()
+    outdated = _summary((deployment := Deployment(path)).member("m2"))
+    _remove(deployment, Mock(compared=LiveState([], {})), _leaving(deployment, "m3"), dry_run=False)
+    members = [SimpleNamespace(id=number, name=f"m{number}") for number in (1, 2)]
+    return outdated, LiveState(members, {each.id: _summary(Deployment(path).member(each.name)) for each in members}, 0)
+
+
+def refusal_of_m3(path, live, leaving=None):
+    try:
+        return _require_locked_out(Deployment(path), live, "m3", leaving)
+    except click.ClickException as error:
+        return error.message
+
+
+@pytest.mark.parametrize("flags", [[], ["--transport", "nacl"]])
+def test_removed_name_is_reused_only_after_every_member_has_its_revocation(tmp_path, flags):
+    outdated, live = without_m3(path := tmp_path / "prod", *flags)
+    behind, silent = live._replace(files=live.files | {2: outdated}), live._replace(files={1: live.files[1]})
+    unstarted = live._replace(members=[*live.members, SimpleNamespace(id=10, name="")])
+    assert refusal_of_m3(path, live) is None
+    assert "m2 lacks its revocation" in refusal_of_m3(path, behind)
+    assert "upgrade or remove m2" in refusal_of_m3(path, silent)
+    assert refusal_of_m3(path, silent, leaving=Deployment(path).member("m2")) is None
+    assert "member a has not reported" in refusal_of_m3(path, unstarted)
+    assert "m1 has not reported" in refusal_of_m3(path, LiveState(live.members, {}))
+    assert refusal_of_m3(path, live._replace(files={})) is None, "an earlier release has no ban to lift"
+    shutil.rmtree(path / "hosts/m2")
+    assert "m2 lacks its revocation" in refusal_of_m3(path, behind)
+
+
+def test_name_whose_certificate_was_lost_is_not_reused(tmp_path):
+    def lose():
+        shutil.rmtree(path / "hosts/m3")
+        (path / "issued.pem").unlink()
+
+    _, live = without_m3(path := tmp_path / "prod", before_removal=lose)
+    assert "certificate or key is unknown" in refusal_of_m3(path, live)
+
+
+def test_name_is_not_reused_while_a_member_uses_another_revocation_list(tmp_path):
+    def use_own_list():
+        file = path / "hosts/m2/member.toml"
+        shutil.copy(file.with_name("peer-ca.crl"), file.with_name("own.crl"))
+        file.write_text(file.read_text().replace("peer-ca.crl", "own.crl"))
+
+    _, live = without_m3(path := tmp_path / "prod", before_removal=use_own_list)
+    assert "m2 lacks its revocation" in refusal_of_m3(path, live)
+
+
+def test_replacement_with_a_taken_name_removes_nothing(prod, monkeypatch):
+    cluster = Mock(
+        compared=LiveState([SimpleNamespace(id=9, name="m9")], {}), is_serving=lambda each: each.name != "m1"
+    )
+    monkeypatch.setattr("trimaran_cli.deployment.members.connected", lambda _: nullcontext((Deployment(prod), cluster)))
+    before = files(prod)
+    assert "already has a member m9" in cli(
+        "cluster", "replace-member", prod, "m1", "m9", "--host", "127.0.0.9", code=1
+    )
+    assert files(prod) == before

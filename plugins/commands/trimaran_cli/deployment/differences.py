@@ -21,7 +21,6 @@ from trimaran_client.values_cluster import Member
 from trimaran_diagnostics.member_files import REVOKES, UNREADABLE, Summary, summarize
 from trimaran_policy.roles import parse
 from trimaran_settings.config_file import REMOVAL_MARK
-from trimaran_support import revoked_keys
 
 _EXPIRY: Final = timedelta(days=30)
 _FACTS_SHOWN: Final = 3
@@ -139,11 +138,6 @@ def _files(member: MemberFolder, reported: Summary) -> Iterator[Difference]:
         elif evidence:
             step = f"run {_copy(member, [name])}" if member.is_remote else _restart(member)
             yield Difference(f"{member.name} has not received {name}", evidence, step, _revokes(ours))
-
-
-def has_peer_revocations(member: MemberFolder, reported: Summary) -> bool:
-    ours = _summary(member)
-    return all({*ours.get(name, ())} <= {*reported.get(name, ())} for name in ("peer-ca.crl", revoked_keys.FILE_NAME))
 
 
 def _revokes(facts: Iterable[str]) -> bool:

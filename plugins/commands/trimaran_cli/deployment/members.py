@@ -14,6 +14,7 @@ from typing import Final
 
 import click
 
+from trimaran.api.gotext import escaped
 from trimaran.disk.listing import names_in
 from trimaran_cli.deployment.changes import (
     Changes,
@@ -28,7 +29,7 @@ from trimaran_cli.deployment.commands import require_free_ports
 from trimaran_cli.deployment.comparison import connected
 from trimaran_cli.deployment.contents import endpoints_line, member_table, own_keys, peer_certificates, uses_tls
 from trimaran_cli.deployment.credentials import CLIENTS, PEERS, Credentials
-from trimaran_cli.deployment.differences import LiveState, has_peer_revocations
+from trimaran_cli.deployment.differences import LiveState
 from trimaran_cli.deployment.directory import INCOMPLETE, read_text, shell_word
 from trimaran_cli.deployment.existing import Deployment, MemberFolder, read_toml
 from trimaran_cli.deployment.inheriting import inherit
@@ -48,6 +49,7 @@ from trimaran_cli.deployment.plan import (
     require_distinct,
 )
 from trimaran_cli.deployment.runner import has_runner
+from trimaran_diagnostics.member_files import REVOKES, Summary
 from trimaran_nacl.keys import SCHEME as NACL
 from trimaran_nacl.keys import key_in
 from trimaran_settings.config_file import REMOVAL_MARK
@@ -85,8 +87,9 @@ def add_member(directory: Path, name: str, host: str | None, port: int | None, d
     It joins as a learner, and votes once it has caught up. On this machine, `trimaran cluster run` starts it.
     """
     with connected(directory) as (deployment, cluster):
+        joining = _placed(deployment, name, host, port)
         _require_locked_out(deployment, cluster.compared, name)
-        _add(deployment, cluster, _placed(deployment, name, host, port), dry_run=dry_run)
+        _add(deployment, cluster, joining, dry_run=dry_run)
 
 
 @click.command("remove-member")
@@ -121,8 +124,10 @@ def replace_member(directory: Path, old: str, new: str, host: str | None, port: 
         record = joining.folder / _REPLACES
         if deployment.member(new) and not (record.exists() and read_text(record) == old):
             raise click.ClickException(f"{new} is already a member: choose a new name, or use remove-member")
+        if not deployment.member(new):
+            _require_unused(cluster, joining)  # before OLD is removed
         is_down = not cluster.is_serving(leaving)
-        _require_locked_out(deployment, cluster.compared, new, leaving=old if is_down else "")
+        _require_locked_out(deployment, cluster.compared, new, leaving if is_down else None)
         if is_down:
             _remove(deployment, cluster, leaving, dry_run=dry_run)
             _add(Deployment(directory), cluster, joining, replaces=old, dry_run=dry_run)
@@ -190,7 +195,9 @@ def _require_unused(cluster: LiveCluster, member: Member) -> None:
         raise click.ClickException(f"the cluster already has a member {member.name}: remove it, or choose another name")
 
 
-def _require_locked_out(deployment: Deployment, live: LiveState, name: str, leaving: str = "") -> None:
+def _require_locked_out(
+    deployment: Deployment, live: LiveState, name: str, leaving: MemberFolder | None = None
+) -> None:
     """Adding a name again lifts its ban. Then only its revocation keeps out the earlier member's machine."""
     first, was_removed = deployment.members[0], any(each.name == name for each in deployment.removed)
     is_taken = any(each.name == name for each in live.members) or deployment.member(name)
@@ -198,14 +205,31 @@ def _require_locked_out(deployment: Deployment, live: LiveState, name: str, leav
         return
     # Members of earlier releases describe themselves, but not their files.
     is_before_bans = live.unix_time is not None and not live.files
-    for member in () if is_before_bans else deployment.members:
-        entry = None if member.name == leaving else member.entry_in(live.members)
-        if entry and entry.has_started and not has_peer_revocations(member, live.files.get(entry.id, {})):
-            raise click.ClickException(
-                f"the earlier {name} could return, because {member.name} has not reported its revocation: "
-                "choose another name, or first follow `trimaran doctor`"
-            )
+    if not is_before_bans and (uses_tls(first.transport) or first.transport.name == NACL):
+        needed = _revocations_of(deployment, name)
+        gone = leaving and leaving.entry_in(live.members, deployment.without(leaving.name))
+        for entry in (each for each in live.members if each is not gone):
+            if problem := _revocation_problem(entry.name or f"member {entry.id:x}", live.files.get(entry.id), needed):
+                raise click.ClickException(escaped(f"choose another name: the earlier {name} could return, {problem}"))
     click.echo(f"Warning: this lifts the ban on {name}, so make sure that its earlier machine stays stopped.", err=True)
+
+
+def _revocations_of(deployment: Deployment, name: str) -> set[str]:
+    """What a member reports once it rejects every known certificate or key of this name."""
+    if uses_tls(deployment.members[0].transport):
+        return {f"{REVOKES}{serial:x}" for serial in Credentials(deployment, PEERS).serial_numbers_of(name)}
+    urls = [url for each in deployment.removed if each.name == name for url in each.config.initial_advertise_peer_urls]
+    return {REVOKES + key.hex() for url in urls if (key := key_in(url))}
+
+
+def _revocation_problem(member: str, reported: Summary | None, needed: set[str]) -> str:
+    if not needed:
+        return "because its certificate or key is unknown"
+    if reported is None:
+        return f"because {member} has not reported its revocations. Otherwise, first start, upgrade or remove {member}"
+    if needed.difference(*reported.values()):
+        return f"because {member} lacks its revocation. Otherwise, repeat its removal, and follow `trimaran doctor`"
+    return ""
 
 
 def _plan_folder(changes: Changes, deployment: Deployment, member: Member, replaces: str) -> dict[str, str]:
