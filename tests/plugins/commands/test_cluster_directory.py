@@ -229,3 +229,15 @@ def test_replacement_with_a_taken_name_removes_nothing(prod, monkeypatch):
         "cluster", "replace-member", prod, "m1", "m9", "--host", "127.0.0.9", code=1
     )
     assert files(prod) == before
+
+
+def test_repeated_removal_revokes_the_keys_of_all_earlier_members_of_the_name(tmp_path):
+    _, live = without_m3(path := tmp_path / "prod", "--transport", "nacl")
+    cluster = Mock(compared=LiveState([], {}))
+    _add(Deployment(path), cluster, _placed(Deployment(path), "m3", "127.0.0.4", None), dry_run=False)
+    _remove(Deployment(path), cluster, _leaving(Deployment(path), "m3"), dry_run=False)
+    for file in path.glob("hosts/*/revoked-keys"):  # 0.5 revoked no keys
+        file.unlink()
+    _remove(Deployment(path), cluster, _leaving(Deployment(path), "m3"), dry_run=False)
+    reported = {each.id: _summary(Deployment(path).member(each.name)) for each in live.members}
+    assert refusal_of_m3(path, live._replace(files=reported)) is None

@@ -218,8 +218,11 @@ def _revocations_of(deployment: Deployment, name: str) -> set[str]:
     """What a member reports once it rejects every known certificate or key of this name."""
     if uses_tls(deployment.members[0].transport):
         return {f"{REVOKES}{serial:x}" for serial in Credentials(deployment, PEERS).serial_numbers_of(name)}
-    urls = [url for each in deployment.removed if each.name == name for url in each.config.initial_advertise_peer_urls]
-    return {REVOKES + key.hex() for url in urls if (key := key_in(url))}
+    return {REVOKES + key.hex() for url in _earlier_urls(deployment, name) if (key := key_in(url))}
+
+
+def _earlier_urls(deployment: Deployment, name: str) -> list[str]:
+    return [url for each in deployment.removed if each.name == name for url in each.config.initial_advertise_peer_urls]
 
 
 def _revocation_problem(member: str, reported: Summary | None, needed: set[str]) -> str:
@@ -313,7 +316,7 @@ def _remove(deployment: Deployment, cluster: LiveCluster, member: MemberFolder, 
             )
     elif transport and transport.name == NACL and all(map(_has_key_in_folder, others)):
         urls = [*member.config.initial_advertise_peer_urls, *(entry.peer_urls if entry else ())]
-        _revoke_keys(changes, name, urls, others)
+        _revoke_keys(changes, name, [*urls, *_earlier_urls(deployment, name)], others)
     elif transport and transport.keys:
         changes.notes.append(f"Restart the members one at a time: until then, {name}'s key can join again.")
     changes.edit([each.file for each in others], lambda file: file["members"].pop(name, None), f"unlist {name}")
