@@ -1,4 +1,4 @@
-"""Logs certificates that are about to expire, because a cluster inside an application has nobody who runs `doctor`."""
+"""Logs certificates that are about to expire, because a cluster inside an application has no operator to run `doctor`."""
 
 from __future__ import annotations
 

@@ -3,7 +3,8 @@
 archiver.py is the task, with changes.py and reviews.py as its two halves; a review adds snapshots (snapshots.py) and
 deletes files (expiry.py). names.py, files.py and ages.py define the archive's format, and destination.py where it is kept.
 catalog.py decides what can be restored, inspection.py reads the files, and replay.py and recovery.py carry out a restore.
-starting.py and staging.py do that automatically, for a member whose directory is empty; latest.py chooses its history.
+starting.py and staging.py do that automatically, for a member whose directory is empty; latest.py chooses its history,
+origins.py records it, and superseded.py deletes the earlier ones in time.
 """
 
 from __future__ import annotations

@@ -20,6 +20,7 @@ from trimaran_backup.destination import Destination, listing
 from trimaran_backup.errors import ArchiveError, ForbiddenError
 from trimaran_backup.files import LINK_BYTES, read_head, write_file, write_head
 from trimaran_backup.names import ArchiveFile, FileKind, Timeline
+from trimaran_backup.origins import restores
 from trimaran_backup.run import Failures, Position, Run, request
 from trimaran_support.journal import READ_PATH, REPORT_BYTES, Link, Point, Query, Report, decode_entries
 from trimaran_tools import CLOCK_TOLERANCE_S
@@ -83,12 +84,12 @@ class Changes:
         data = BytesValue.FromString(await self._run.client.backend.call(READ_PATH, request(query))).value
         return Report.decode(data), data[REPORT_BYTES:]
 
-    async def _timelines(self) -> list[Timeline]:
-        return timelines(await self._run.in_thread(partial(listing, self._run.destination)))
+    async def _names(self) -> dict[str, str]:
+        return await self._run.in_thread(partial(listing, self._run.destination))
 
     async def _find(self, own: Report) -> Position | None:
         """Where the newest timeline of this cluster ends. Like a directory that is not shared, another user's is skipped."""
-        for timeline in reversed(await self._timelines()):
+        for timeline in reversed(timelines(await self._names())):
             if timeline.cluster_id == own.cluster_id:
                 folder = self._run.destination.folder(str(timeline))
                 with suppress(ForbiddenError):
@@ -107,11 +108,13 @@ class Changes:
         return max(ends or [file.end for file in files], default=None)
 
     async def _new_timeline(self, own: Report) -> Position:
-        run, existing = self._run, await self._timelines()
+        run, names = self._run, await self._names()
+        existing = timelines(names)
         if run.memory.begun is None:
             number = existing[-1].number + 1 if existing else 1
             run.memory.begun = Timeline(number, own.cluster_id, run.environment.new_timeline_id())
-            if existing:
+            is_first = all(each.cluster_id != own.cluster_id for each in existing)
+            if existing and not (is_first and own.cluster_id in restores(names)):  # superseded.py deletes those
                 run.log.warning(
                     "backup_new_history",
                     folder=f"{run.destination}{run.memory.begun}",

@@ -59,7 +59,7 @@ class Destination(Protocol):
         ...
 
     def delete(self, name: str) -> None:
-        """A missing file is not an error."""
+        """Delete a file, or a folder (with a trailing slash) if it is empty. A missing one is not an error."""
         ...
 
 

@@ -76,8 +76,12 @@ class Directory:
         return _Download(self._path / name)
 
     def delete(self, name: str) -> None:
-        with _reported(f"delete {self}{name}"):
-            (self._path / name).unlink(missing_ok=True)
+        path = self._path / name
+        with _reported(f"delete {self}{name}"), suppress(FileNotFoundError):
+            if not name.endswith("/"):
+                path.unlink()
+            elif not os.listdir(path):
+                path.rmdir()
 
 
 def _make_folder(path: Path, *, is_above: bool) -> None:

@@ -9,8 +9,9 @@ time in which it was closed. So each step between two dates counts only up to a 
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from functools import partial
-from itertools import pairwise
+from itertools import accumulate, pairwise
 from typing import Final
 
 import trio
@@ -40,7 +41,7 @@ async def expire(run: Run, catalog: Catalog) -> bool:
         if not expired:
             break
         try:
-            await run.in_thread(partial(_verify, run, catalog, base))
+            await run.in_thread(partial(verify, run, catalog, base))
         except UnusableError as error:
             run.found_unusable(base, str(error))
             has_found_damage = True
@@ -53,22 +54,29 @@ async def expire(run: Run, catalog: Catalog) -> bool:
 
 
 async def _is_old_by_date(run: Run, catalog: Catalog, base: ArchiveFile) -> bool:
-    retention_s = max(run.options.retention_s, _BY_DATE_S_MIN)
-    step_max_s, tip = retention_s / _STEPS, catalog.tip or base.end
-    needed_s = retention_s + step_max_s + _MARGIN_S
+    retention_s, tip = run.options.retention_s, catalog.tip or base.end
 
-    def counted_s() -> float:
-        """Backward steps count too, so a clock that is corrected after each jump expires nothing."""
+    def is_old() -> bool:
         points = sorted(file.end for file in catalog.files if file.end >= base.end)
-        steps_s = (after.second - before.second for before, after in pairwise([*points, tip]))
-        return sum(max(-step_max_s, min(each, step_max_s)) for each in steps_s)
+        return old_dates([each.second for each in (*points, tip)], retention_s)[0]
 
-    if tip.second - base.end.second < needed_s or not await run.is_alone():
-        return False
-    return await run.in_thread(counted_s) >= needed_s
+    return tip.second - base.end.second > retention_s and await run.is_alone() and await run.in_thread(is_old)
 
 
-def _verify(run: Run, catalog: Catalog, snapshot: ArchiveFile) -> None:
+def old_dates(dates: Sequence[int], retention_s: float) -> list[bool]:
+    """For each of a lone member's dates, in log order: whether it is older than the retention at the last one.
+
+    Backward steps count too, so a clock that is corrected after each jump expires nothing.
+    """
+    retention_s = max(retention_s, _BY_DATE_S_MIN)
+    step_max_s = retention_s / _STEPS
+    steps_s = (max(-step_max_s, min(after - before, step_max_s)) for after, before in pairwise(reversed(dates)))
+    ages_s = reversed(list(accumulate(steps_s, initial=0.0)))
+    needed_s = retention_s + step_max_s + _MARGIN_S
+    return [min(age_s, dates[-1] - date) >= needed_s for date, age_s in zip(dates, ages_s, strict=True)]
+
+
+def verify(run: Run, catalog: Catalog, snapshot: ArchiveFile) -> None:
     """Blocks. The recorded digest also works if the snapshot's key has been retired since."""
     expected, path = run.memory.ages.digest(snapshot), f"{catalog.folder}{snapshot}"
     if expected and stored_digest(catalog.folder, snapshot) == expected:

@@ -6,28 +6,19 @@ Each automatic restore records its origin, so this needs no clock, and never und
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
 from trimaran_backup.catalog import Catalog, timelines
 from trimaran_backup.destination import Destination, listing
 from trimaran_backup.errors import ArchiveError
 from trimaran_backup.files import read_head, write_note
 from trimaran_backup.names import AGES, HEAD, ArchiveFile, FileKind
+from trimaran_backup.origins import Origin, Restore, restores
 from trimaran_support.journal import Point
 
 #: A timeline that has had no snapshot for longer than this was failing, not starting.
 _FIRST_SNAPSHOT_S = 600
-#: A file beside the folders: the restored store's cluster ID, and its origin.
-_RECORD: Final = re.compile(r"restored-([0-9a-f]{1,16})-from-([0-9a-f]{8})-r(\d{1,20})", re.ASCII)
-
-
-class Origin(NamedTuple):
-    """A restored revision, and the timeline that has written it."""
-
-    timeline_id: str
-    revision: int
 
 
 class History(NamedTuple):
@@ -35,6 +26,8 @@ class History(NamedTuple):
     #: Empty if the URL names the timeline's own folder.
     timeline_id: str = ""
     origin: Origin | None = None
+    #: The Unix time at which the chosen history ends.
+    second: int = 0
 
 
 def latest_history(destination: Destination, warn: Callable[[str], None]) -> History | None:
@@ -50,7 +43,7 @@ def latest_history(destination: Destination, warn: Callable[[str], None]) -> His
             if not (catalog.tip and history.origin and catalog.tip.revision == history.origin.revision):
                 skipped.append(catalog)
         elif _is_latest(history, catalog.tip, histories, warn):
-            found, revision = history, catalog.tip.revision
+            found, revision = history._replace(second=catalog.tip.second), catalog.tip.revision
     for each in skipped:
         if each.tip.revision != revision if each.tip else HEAD in listing(each.folder):
             problem = f"{each.folder} has the newest writes, but no full snapshot"
@@ -64,13 +57,13 @@ def record_restore(destination: Destination, source: History, revision: int, clu
     """All copies of one state get the same origin, even copies of copies."""
     writer = source.origin.timeline_id if source.origin and source.origin.revision == revision else source.timeline_id
     if writer:
-        write_note(destination, f"restored-{cluster_id:x}-from-{writer}-r{revision}", b"")
+        write_note(destination, str(Restore(cluster_id, Origin(writer, revision), source.second)), b"")
 
 
 def _histories(destination: Destination) -> list[History]:
     """Oldest first."""
     names = listing(destination)
-    origins = {int(each[1], 16): Origin(each[2], int(each[3])) for each in map(_RECORD.fullmatch, names) if each}
+    origins = {each.cluster_id: each.origin for each in restores(names).values()}
     own = [History(destination)] if any(map(ArchiveFile.parse, names)) else []
     return own + [
         History(destination.folder(str(each)), each.id, origins.get(each.cluster_id)) for each in timelines(names)

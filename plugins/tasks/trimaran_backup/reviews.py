@@ -23,6 +23,7 @@ from trimaran_backup.names import AGES, ArchiveFile, FileKind
 from trimaran_backup.ranges import Target
 from trimaran_backup.run import Failures, Position, Run
 from trimaran_backup.snapshots import save_snapshot
+from trimaran_backup.superseded import delete_superseded
 from trimaran_encrypted.cipher import Key
 
 #: A listing finds files that someone has deleted. There is one after this many intervals, and at least one per hour.
@@ -40,11 +41,14 @@ class Reviews:
         self._failures = Failures(run, "review")
         self._expiry_failures = Failures(run, "expiry")
         self._tidy_failures = Failures(run, "cleanup")
+        self._folder_failures = Failures(run, "expiry of folders")
         self._ages_failures = Failures(run, "ages")
         self._snapshot_failures = Failures(run, "snapshot")
         #: After a failure. A snapshot may have filled the destination, which also causes reviews.
         self._no_snapshot_until = trio.current_time()
         self._began = trio.current_time()
+        #: The folders that are kept are listed at each attempt, so there is only one in each snapshot interval.
+        self._folders_due_at = trio.current_time()
         #: The overlapping files that agree with the others.
         self._compared: set[ArchiveFile] = set()
 
@@ -73,15 +77,17 @@ class Reviews:
             await save_snapshot(self._run, position, await self._run.in_thread(self._run.active_key))
 
     async def make_up(self, position: Position) -> None:
-        """A review at the stop. Only the first runs in each snapshot interval try it, because it may always take too long."""
-        run, catalog = self._run, await self._list(position)
-        if len({file.end.second // run.options.snapshot_interval_s for file in catalog.files[-_FIRST_FILES:]}) < 2:
-            return
-        if await self._expire(catalog):
-            catalog = await self._list(position)
-        if self._needs_snapshot(catalog, position, key := await run.in_thread(run.active_key)):
-            await save_snapshot(run, position, key)
-            await record_ages(run, position.folder)
+        """A review at the stop. Only the first runs in each interval try a snapshot, because it may always take too long."""
+        run = self._run
+        run.review = trio.Event()
+        catalog = await self._list(position)
+        if len({file.end.second // run.options.snapshot_interval_s for file in catalog.files[-_FIRST_FILES:]}) > 1:
+            if await self._expire(catalog):
+                catalog = await self._list(position)
+            if self._needs_snapshot(catalog, position, key := await run.in_thread(run.active_key)):
+                await save_snapshot(run, position, key)
+                await record_ages(run, position.folder)
+        await self._expire_folders(position, catalog)
 
     async def _review(self, position: Position) -> float:
         """Returns the time until the next review."""
@@ -99,6 +105,7 @@ class Reviews:
             self._snapshot_failures.succeeded()
         elif trio.current_time() >= self._no_snapshot_until:
             catalog = await self._add_snapshot(position, key) or catalog
+        await self._expire_folders(position, catalog)
         if self._snapshot_failures.count:
             due_in_s = self._no_snapshot_until - trio.current_time()
         else:
@@ -116,6 +123,14 @@ class Reviews:
         with self._expiry_failures.counted():
             is_outdated = await expire(run, catalog)
         return is_outdated  # noqa: RET504 -- `counted` suppresses failures
+
+    async def _expire_folders(self, position: Position, catalog: Catalog) -> None:
+        run = self._run
+        if catalog.is_complete and trio.current_time() >= self._folders_due_at:
+            with self._folder_failures.counted():
+                await delete_superseded(run, position, catalog)
+                if not run.review.is_set():
+                    self._folders_due_at = trio.current_time() + run.options.snapshot_interval_s
 
     async def _add_snapshot(self, position: Position, key: Key | None) -> Catalog | None:
         """The catalog after it; None if it has failed."""

@@ -1,4 +1,4 @@
-"""Nobody reads the host's log, and not every process passes the backup's settings."""
+"""The host's log goes unread, and not every process passes the backup's settings."""
 
 import logging
 

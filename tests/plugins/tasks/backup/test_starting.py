@@ -7,6 +7,7 @@ import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
+from unittest.mock import Mock
 
 import pytest
 
@@ -14,6 +15,7 @@ from tests.plugins.tasks.backup.live import archived, cli, newest_catalog
 from tests.system.cluster.harness import wait_for
 from trimaran import ConfigError, StorageError, StoreConflictError, open_node_blocking, open_store_blocking
 from trimaran_backup import archiver, starting
+from trimaran_backup.errors import ArchiveError
 
 
 @pytest.fixture
@@ -248,6 +250,16 @@ def test_overlapping_deployment_reports_the_writes_that_it_has_lost(settings, tm
             old.close()
             new.increment("runs")
     assert (container(settings), "two stores ran" in caplog.text) == (2, True)
+
+
+def test_store_starts_although_its_origin_and_its_backup_cannot_be_recorded(settings, monkeypatch, caplog):
+    container(settings)
+    with monkeypatch.context() as patched:
+        patched.setattr("trimaran_backup.latest.write_note", Mock(side_effect=ArchiveError("the bucket is full")))
+        patched.setattr("trimaran_settings.backup_mark.replace_file", Mock(side_effect=OSError("the disk is full")))
+        assert container(settings) == 2
+    assert ("the bucket is full" in caplog.text, "the disk is full" in caplog.text) == (True, True)
+    assert container(settings) == 3
 
 
 def test_restore_of_an_earlier_point_is_not_undone(settings):

@@ -1,0 +1,34 @@
+"""The files beside an archive's folders that say where each automatically restored store came from. Pure."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from typing import Final, NamedTuple
+
+_NAME: Final = re.compile(r"restored-([0-9a-f]{1,16})-from-([0-9a-f]{8})-r(\d{1,20})-t(\d{1,20})", re.ASCII)
+
+
+class Origin(NamedTuple):
+    """A restored revision, and the timeline that has written it."""
+
+    timeline_id: str
+    revision: int
+
+
+class Restore(NamedTuple):
+    """`cluster_id` is that of the new store, and `second` the Unix time of the restored point."""
+
+    cluster_id: int
+    origin: Origin
+    second: int
+
+    def __str__(self) -> str:
+        return f"restored-{self.cluster_id:x}-from-{self.origin.timeline_id}-r{self.origin.revision}-t{self.second}"
+
+
+def restores(names: Iterable[str]) -> dict[int, Restore]:
+    """By cluster ID."""
+    matches = filter(None, map(_NAME.fullmatch, names))
+    found = (Restore(int(each[1], 16), Origin(each[2], int(each[3])), int(each[4])) for each in matches)
+    return {each.cluster_id: each for each in found}

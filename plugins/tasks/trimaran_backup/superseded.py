@@ -1,0 +1,126 @@
+"""Deletes the folders that automatic restores have superseded, once they are older than the retention.
+
+Invariants: this member's history has every revision that a deleted folder could restore, and its newest snapshot has just
+been found intact. So the folders of other stores stay, and so do those with writes that a restore has left behind.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from functools import partial
+from itertools import compress, count
+from typing import NamedTuple
+
+import trio
+
+from trimaran_backup.catalog import Catalog, timelines
+from trimaran_backup.destination import listing
+from trimaran_backup.errors import UnusableError
+from trimaran_backup.expiry import old_dates, verify
+from trimaran_backup.names import AGES, HEAD, FileKind, Timeline
+from trimaran_backup.origins import Restore, restores
+from trimaran_backup.run import Position, Run
+
+
+class _Cutoff(NamedTuple):
+    """A folder has expired if it ended by `second`. The `recent` ones stay, even if their clock was behind."""
+
+    second: float
+    recent: frozenset[Timeline] = frozenset()
+
+
+async def delete_superseded(run: Run, position: Position, catalog: Catalog) -> None:
+    """The catalog must be complete. Raises ArchiveError, StorageError, ApiError."""
+    names = await run.in_thread(partial(listing, run.destination))
+    folders, records = timelines(names), restores(names)
+    own = next((each for each in folders if each.id == position.timeline_id), None)
+    if not (records and own):
+        return
+    contained = contained_revisions(folders, records, own, catalog.snapshots[-1].end.revision)
+    earlier = {
+        each: records[each.cluster_id].second for each in contained if each <= own and each.cluster_id in records
+    }
+    cutoff = await _cutoff(run, position, catalog, earlier)
+    remaining, is_verified = Counter(each.cluster_id for each in folders), False
+    for timeline, revision in contained.items():  # oldest first, because only a later folder links to an earlier one
+        record = records.get(timeline.cluster_id)
+        if timeline == own or timeline in cutoff.recent or (record.second if record else 0) > cutoff.second:
+            continue
+        old = await run.in_thread(partial(Catalog.read, run.destination.folder(str(timeline))))
+        if not _has_expired(old, revision, cutoff.second):
+            continue
+        if not (is_verified := is_verified or await _is_intact(run, catalog)) or not await _empty(run, old):
+            return
+        await run.in_thread(partial(run.destination.delete, str(timeline)))
+        run.log.info("backup_expired", files=len(old.files), folder=str(old.folder))
+        remaining[timeline.cluster_id] -= 1
+        if record and not remaining[timeline.cluster_id]:
+            await run.in_thread(partial(run.destination.delete, str(records.pop(record.cluster_id))))
+    # Without a folder, a restored store has not started yet. Its record matters for as long as its origin is here.
+    present = {each.id for each in folders}
+    for record in records.values():
+        if (
+            not remaining[record.cluster_id]
+            and record.origin.timeline_id not in present
+            and record.second <= cutoff.second
+        ):
+            await run.in_thread(partial(run.destination.delete, str(record)))
+
+
+def contained_revisions(
+    folders: Sequence[Timeline], records: Mapping[int, Restore], own: Timeline, revision: int
+) -> dict[Timeline, int]:
+    """For each ancestor of `own`, and each copy of one: up to which revision `own` at `revision` has the same history."""
+    origins = {each.id: records[each.cluster_id].origin for each in folders if each.cluster_id in records}
+    ancestors, origin = {own.id: revision}, origins.get(own.id)
+    while origin and origin.timeline_id not in ancestors:
+        ancestors[origin.timeline_id] = origin.revision
+        origin = origins.get(origin.timeline_id)
+    copies = {
+        name: each.revision for name, each in origins.items() if each.revision <= ancestors.get(each.timeline_id, 0)
+    }
+    shared = copies | ancestors
+    return {each: shared[each.id] for each in folders if each.id in shared}
+
+
+async def _cutoff(run: Run, position: Position, catalog: Catalog, earlier: Mapping[Timeline, int]) -> _Cutoff:
+    """By the rules of expiry.py. `earlier` has the dates at which this folder and those before it begin."""
+    retention_s, now = run.options.retention_s, trio.current_time()
+    if any(run.memory.ages.age_s(each, now) > retention_s for each in catalog.snapshots):
+        return _Cutoff(position.tip.second - retention_s)
+    points = await run.in_thread(lambda: sorted(file.end for file in catalog.files))
+    dates = [*earlier.values(), *(each.second for each in (*points, position.tip))]
+    is_old = await run.in_thread(partial(old_dates, dates, retention_s))
+    if not any(is_old) or not await run.is_alone():
+        return _Cutoff(-1)
+    at = max(compress(count(), is_old))
+    return _Cutoff(dates[at], frozenset(list(earlier)[at:]))
+
+
+def _has_expired(old: Catalog, contained_revision: int, second: float) -> bool:
+    if old.tip is None:
+        return True
+    has_snapshot = any(file.kind is FileKind.SNAPSHOT for file in old.files)
+    return old.tip.second <= second and (old.tip.revision <= contained_revision or not has_snapshot)
+
+
+async def _is_intact(run: Run, catalog: Catalog) -> bool:
+    try:
+        await run.in_thread(partial(verify, run, catalog, catalog.snapshots[-1]))
+    except UnusableError as error:
+        run.found_unusable(catalog.snapshots[-1], str(error))
+        run.needs_review()
+        return False
+    return True
+
+
+async def _empty(run: Run, old: Catalog) -> bool:
+    """False if it has given way to a review. The head goes last, so that a restore can still tell what the folder was."""
+    files = sorted(old.files, key=lambda file: file.kind is not FileKind.SNAPSHOT)
+    await run.in_thread(old.folder.tidy)
+    for name in (*map(str, files), AGES, HEAD):
+        if run.review.is_set():
+            return False
+        await run.in_thread(partial(old.folder.delete, name))
+    return True
