@@ -203,6 +203,9 @@ class LeaderState:
             self._append_accepted(progress)
 
     def _append_rejected(self, progress: Progress, message: Message) -> None:
+        expected = progress.probe_context()
+        if expected and message.context and message.context != expected:
+            return  # the refusal may predate the last snapshot; if that was lost, the next probe is refused too
         is_current = progress.state is not ProgressState.SNAPSHOT and message.index == progress.next - 1
         if message.needs_snapshot and progress.match == 0 and is_current:
             progress.needs_snapshot = self.dirty = True
@@ -493,6 +496,7 @@ class LeaderState:
                 log_term=log.term(previous),
                 commit=log.commit,
                 entries=entries,
+                context=progress.probe_context() if progress.snapshots else b"",
                 no_ack=no_ack,
                 leader_durable=vouched,
                 can_wait=no_ack and not vouched and not awaited,

@@ -63,6 +63,7 @@ class Progress:
         vouched: up to this index, the leader has reported its own entries to it as durable.
         active: it has sent a message since the last quorum check.
         pending_snapshot: the index of the snapshot sent to it; 0 outside SNAPSHOT.
+        snapshots: the number of snapshots sent to it.
     """
 
     __slots__ = (
@@ -80,6 +81,7 @@ class Progress:
         "quorum_with_leader",
         "retry",
         "sent_commit",
+        "snapshots",
         "state",
         "vouched",
     )
@@ -100,6 +102,7 @@ class Progress:
         self.active = active
         self.active_before = active
         self.pending_snapshot = 0
+        self.snapshots = 0
         self.inflights = inflights
 
     def _enter(self, state: ProgressState, next_index: int) -> None:
@@ -120,8 +123,13 @@ class Progress:
     def become_snapshot(self, index: int) -> None:
         self._enter(ProgressState.SNAPSHOT, index + 1)
         self.pending_snapshot = index
+        self.snapshots += 1
         self.sent_commit = index
         self.needs_snapshot = self.forced = False
+
+    def probe_context(self) -> bytes:
+        """Identifies the probes since the last snapshot. Empty before the first one, and outside PROBE."""
+        return str(self.snapshots).encode() if self.snapshots and self.state is ProgressState.PROBE else b""
 
     def sent(self, entries: int, size_bytes: int, commit: int) -> None:
         """An append was sent, with this many entries from `next` on."""

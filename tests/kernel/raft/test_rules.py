@@ -108,6 +108,65 @@ def test_delayed_refusal_of_a_new_member_repeats_only_a_lost_snapshot(is_deliver
     assert cluster[3].applied == leader.last_index
 
 
+def refused_append(*, is_new):
+    """A cluster whose member 3 needs a snapshot, and that member's refusal at the snapshot's index."""
+    cluster = Cluster(3)
+    if is_new:
+        cluster.nodes[3].disk.conf = ConfState()
+        cluster.nodes[3].start()
+    cluster.cut = {3}
+    cluster.elect(1)
+    meta = cluster[1].snapshot_meta()
+    cluster.nodes[1].compact(meta.index)
+    append = Message(MessageKind.APPEND, to=3, sender=1, term=meta.term, index=meta.index, log_term=meta.term)
+    return cluster, response(cluster, append)
+
+
+def response(cluster, message):
+    node = cluster.nodes[message.to]
+    node.raft.step(Message.decode(message.encode()))
+    node.settle()
+    (sent,) = node.outbox
+    node.outbox.clear()
+    return sent
+
+
+def sent_after_heartbeat(cluster):
+    cluster[1].tick()
+    cluster.settle()
+    return response(cluster, Message(MessageKind.HEARTBEAT_RESPONSE, to=1, sender=3, term=cluster[1].term))
+
+
+@pytest.mark.parametrize("lost_snapshots", [0, 1, 2])
+@pytest.mark.parametrize("is_new", [True, False])
+def test_refusal_that_a_snapshot_has_overtaken_causes_no_second_transfer(is_new, lost_snapshots):
+    cluster, refusal = refused_append(is_new=is_new)
+    leader, snapshot = cluster[1], sent_after_heartbeat(cluster)
+    for _ in range(lost_snapshots):
+        leader.report_snapshot(3, ok=True)
+        refusal = response(cluster, sent_after_heartbeat(cluster))
+        snapshot = response(cluster, refusal)
+    assert not response(cluster, snapshot).reject
+    leader.report_snapshot(3, ok=True)
+
+    leader.step(refusal)
+    cluster.cut = set()
+    leader.propose([b"a"])
+    leader.tick()
+    assert MessageKind.SNAPSHOT not in [message.kind for message in cluster.settle()]
+    assert cluster[3].applied == leader.last_index
+
+
+@pytest.mark.parametrize("is_new", [True, False])
+def test_lost_snapshot_is_repeated_for_an_earlier_release_that_returns_no_context(is_new):
+    cluster, _ = refused_append(is_new=is_new)
+    assert sent_after_heartbeat(cluster).kind is MessageKind.SNAPSHOT
+    cluster[1].report_snapshot(3, ok=True)
+    refusal = response(cluster, sent_after_heartbeat(cluster))
+    refusal.context = b""
+    assert response(cluster, refusal).kind is MessageKind.SNAPSHOT
+
+
 @pytest.mark.parametrize("probes", [1, 2], ids=["with a write", "during a write"])
 @pytest.mark.parametrize("is_new", [True, False])
 def test_refusal_that_waits_for_the_disk_is_not_sent_after_a_snapshot(probes, is_new):
