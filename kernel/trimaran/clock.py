@@ -18,8 +18,7 @@ if sys.platform == "win32":
     # Windows counts suspensions. The time may be frozen already, and `partial` hides the function from later freezes.
     monotonic = boot_time = partial(getattr(sys.modules.get("freezegun.api"), "real_monotonic", time.monotonic))
 else:
-    monotonic = partial(
-        time.clock_gettime, getattr(time, "CLOCK_UPTIME_RAW", time.CLOCK_MONOTONIC)
-    )  # the first on macOS
+    _CLOCK = getattr(time, "CLOCK_UPTIME_RAW", time.CLOCK_MONOTONIC)  # the first on macOS
+    monotonic = partial(time.clock_gettime, _CLOCK)
     _BOOT_CLOCK = getattr(time, "CLOCK_MONOTONIC" if sys.platform == "darwin" else "CLOCK_BOOTTIME", None)
     boot_time = monotonic if _BOOT_CLOCK is None else partial(time.clock_gettime, _BOOT_CLOCK)

@@ -1,4 +1,4 @@
-"""Passes a background host's warnings that need a decision to its clients' logs, because nobody reads `host.log`.
+"""Passes a background host's warnings that need a decision to its clients' logs, because `host.log` goes unread.
 
 The file `notices` in the run directory has one line for each kind, with its date. Each host begins a new file.
 """
@@ -19,19 +19,8 @@ _FILE: Final = "notices"
 _EVENTS: Final = frozenset(
     {"history_large", "history_dropped", "downgrade_pending", "task_failed", "task_denied"}
     | {"certificate_expiring", "certificate_expired"}
-    | {
-        f"backup_{each}"
-        for each in (
-            "failed",
-            "gap",
-            "damaged",
-            "omitted",
-            "restore_problem",
-            "not_flushed",
-            "not_restored",
-            "not_reviewed",
-        )
-    }
+    | {"backup_failed", "backup_gap", "backup_damaged", "backup_omitted", "backup_restore_problem"}
+    | {"backup_not_flushed", "backup_not_restored", "backup_not_reviewed"}
 )
 _POLL_S: Final = 2.0
 
