@@ -157,6 +157,11 @@ class Catalog:
         return problems[:limit] + [f"and {len(problems) - limit} more unusable files"] * (len(problems) > limit)
 
     @property
+    def has_snapshot(self) -> bool:
+        """Usable or not."""
+        return any(file.kind is FileKind.SNAPSHOT for file in self.files)
+
+    @property
     def snapshots(self) -> Sequence[ArchiveFile]:
         """The usable ones, in log order."""
         return [file for file in self.files if file.kind is FileKind.SNAPSHOT and file not in self.problems]

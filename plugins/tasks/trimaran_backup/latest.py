@@ -13,7 +13,7 @@ from trimaran_backup.catalog import Catalog, timelines
 from trimaran_backup.destination import Destination, listing
 from trimaran_backup.errors import ArchiveError
 from trimaran_backup.files import read_head, write_note
-from trimaran_backup.names import AGES, HEAD, ArchiveFile, FileKind
+from trimaran_backup.names import AGES, HEAD, ArchiveFile
 from trimaran_backup.origins import Origin, Restore, restores
 from trimaran_support.journal import Point
 
@@ -39,7 +39,7 @@ def latest_history(destination: Destination, warn: Callable[[str], None]) -> His
     histories, found, revision, skipped = _histories(destination), None, 1, []
     while histories and found is None:
         catalog = Catalog.read((history := histories.pop()).folder)
-        if catalog.tip is None or not any(file.kind is FileKind.SNAPSHOT for file in catalog.files):
+        if catalog.tip is None or not catalog.has_snapshot:
             if not (catalog.tip and history.origin and catalog.tip.revision == history.origin.revision):
                 skipped.append(catalog)
         elif _is_latest(history, catalog.tip, histories, warn):
@@ -74,6 +74,9 @@ def _is_latest(newer: History, tip: Point, earlier: list[History], warn: Callabl
     """Raises if an earlier history with other writes has outlived it, or has more: only a person can choose."""
     heads = [(each, head.end) for each in earlier if (head := read_head(each.folder))]
     rivals = [each for each, end in heads if newer.origin and _continues(each, end, newer.origin)]
+    killed = [each for each in rivals if _was_just_begun(Catalog.read(each.folder))]  # nothing can restore these
+    heads = [(each, end) for each, end in heads if each not in killed]
+    rivals = [each for each in rivals if each not in killed]
     if newer.origin and tip.revision == newer.origin.revision:
         if rivals:
             return False
@@ -86,6 +89,10 @@ def _is_latest(newer: History, tip: Point, earlier: list[History], warn: Callabl
                 f"{each.folder} has writes that {newer.folder} lacks, and has outlived it or has more: move away the one "
                 "that you do not want"
             )
+    for each in killed:
+        warn(
+            f"{each.folder} has no full snapshot, because its member stopped just after its start: its writes are lost"
+        )
     for each in rivals:
         warn(
             f"two stores ran at the same time: the last writes in {each.folder} are not restored, but stay in that folder"
@@ -99,6 +106,6 @@ def _continues(history: History, end: Point, origin: Origin) -> bool:
 
 def _was_just_begun(catalog: Catalog) -> bool:
     """The ages are written after the first snapshot, so they show that one was deleted."""
-    if catalog.head is None or AGES in listing(catalog.folder):
+    if catalog.head is None or catalog.has_snapshot or AGES in listing(catalog.folder):
         return False
     return all(abs(catalog.head.end.second - file.end.second) <= _FIRST_SNAPSHOT_S for file in catalog.files)

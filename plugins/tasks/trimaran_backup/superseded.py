@@ -42,6 +42,10 @@ async def delete_superseded(run: Run, position: Position, catalog: Catalog) -> N
         each: records[each.cluster_id].second for each in contained if each <= own and each.cluster_id in records
     }
     cutoff = await _cutoff(run, position, catalog, earlier)
+    origins = {each: records[each.cluster_id].origin for each in contained if each.cluster_id in records}
+    if any(each > own and at.timeline_id != own.id and at != origins.get(own) for each, at in origins.items()):
+        # Only the earlier folders show a restore that this later copy of an ancestor is outdated.
+        contained = {each: revision for each, revision in contained.items() if each > own}
     remaining, is_verified = Counter(each.cluster_id for each in folders), False
     for timeline, revision in contained.items():  # oldest first, because only a later folder links to an earlier one
         record = records.get(timeline.cluster_id)
@@ -101,8 +105,7 @@ async def _cutoff(run: Run, position: Position, catalog: Catalog, earlier: Mappi
 def _has_expired(old: Catalog, contained_revision: int, second: float) -> bool:
     if old.tip is None:
         return True
-    has_snapshot = any(file.kind is FileKind.SNAPSHOT for file in old.files)
-    return old.tip.second <= second and (old.tip.revision <= contained_revision or not has_snapshot)
+    return old.tip.second <= second and (old.tip.revision <= contained_revision or not old.has_snapshot)
 
 
 async def _is_intact(run: Run, catalog: Catalog) -> bool:

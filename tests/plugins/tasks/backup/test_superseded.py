@@ -119,3 +119,26 @@ def test_deletion_continues_after_each_failure_and_spares_other_files(containers
     assert containers.run([10] + [11] * 8) == 18
     assert (containers.folders()[:2], list(notes.parent.iterdir())) == ([2, 3], [notes])
     assert len(logged(caplog, "backup_failed")) == len(failed) >= 4
+
+
+@pytest.mark.parametrize("writes", [True, False])
+def test_container_killed_before_its_snapshot_blocks_neither_restores_nor_the_expiry(containers, short_runs, writes):
+    containers.run([0])
+    containers.run([1, 1], "killed")
+    for file in (*containers.url.glob("002-*/*-snapshot-*"), *containers.url.glob("002-*/ages")):
+        file.unlink()
+    assert containers.run(range(2, 13), writes=writes) == 1 + 11 * writes
+    assert containers.folders()[0] > 2
+
+
+def test_folder_stays_while_it_shows_that_a_later_copy_is_outdated(containers, short_runs):
+    containers.run([0], "old")
+    containers.run([0], "copy", writes=False)
+    containers.run([0], "old")
+    containers.run([0], "site")
+    copy = next(containers.url.glob("002-*"))
+    copy.rename(copy.with_name("004" + copy.name[3:]))  # as if it had started long after its restore
+    for day in range(1, 11):
+        containers.run([day], "site")
+        containers.run([day], "copy", writes=False)
+    assert containers.run([10], writes=False) == 13
