@@ -20,7 +20,7 @@ _EVENTS: Final = frozenset(
     {"history_large", "history_dropped", "downgrade_pending", "task_failed", "task_denied"}
     | {"certificate_expiring", "certificate_expired"}
     | {"backup_failed", "backup_gap", "backup_damaged", "backup_omitted", "backup_restore_problem"}
-    | {"backup_not_flushed", "backup_not_restored", "backup_not_reviewed"}
+    | {"backup_not_flushed", "backup_not_restored", "backup_not_reviewed", "backup_new_history"}
 )
 _POLL_S: Final = 2.0
 

@@ -56,3 +56,13 @@ def test_script_that_lacks_the_backup_of_the_last_run_gets_a_warning(tmp_path, c
     for _ in range(2):
         open_store_blocking(tmp_path / "data").close()
     assert caplog.text.count("had a backup") == 2
+
+
+@pytest.mark.long
+def test_store_that_supersedes_another_history_warns_in_the_applications_log(tmp_path, caplog):
+    open_store_blocking(tmp_path / "old").close()
+    open_node_blocking(
+        data_dir=tmp_path / "new", backup_url=str(tmp_path / "backup"), initial_cluster_token="new"
+    ).close()
+    open_store_blocking(tmp_path / "old", backup_url=str(tmp_path / "backup")).close()
+    assert "backup_new_history" in caplog.text
