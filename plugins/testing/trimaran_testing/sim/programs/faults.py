@@ -35,7 +35,7 @@ class ProgramFaults:
             "broken streams": lambda machine, _: machine.route.break_all(),
             "silent streams": self._silence,
             RESET_STREAMS: self._setting("reset_percent"),
-            "distance": lambda machine, fault: setattr(machine.route, "distance_us", fault.value),
+            "distance": lambda machine, fault: machine.route.set_distance(fault.value),
             "follower pauses at request": self._pause_at_request,
             "follower pauses during call": self._pause_during_call,
             "paused program": self._pause,

@@ -20,6 +20,7 @@ if TYPE_CHECKING:
 
 #: The name that has the addresses of all voters. With a number after it, it has the address of one.
 SERVICE: Final = "kv"
+_SMALL_BYTES: Final = (100, 2_000)
 _PLENTY_BYTES: Final = 1 << 40
 #: While responses are lost, the share of a member's writes that break their connection instead of arriving.
 _LOST: Final = 0.3
@@ -38,7 +39,7 @@ class Route(trio.abc.HostnameResolver):
         self.name = name
         # With auth, the length of a request depends on its token, which does not come from the seed.
         is_small = random.random() < 0.2 and not world.plan.features.auth
-        self.buffer_bytes = random.choice((100, 2_000)) if is_small else _PLENTY_BYTES
+        self.buffer_bytes = random.choice(_SMALL_BYTES) if is_small else _PLENTY_BYTES
         self.stalled: list[tuple[bool, str]] = []
         self.slow_us = self.distance_us = self.lookup_us = self.reset_percent = 0
         self.loses_responses = False
@@ -125,6 +126,10 @@ class Route(trio.abc.HostnameResolver):
         slow_us = 0 if end.is_client else self.slow_us + self.distance_us
         end.arrives_us = max(end.arrives_us, loop.now_us + self._delay_us() + slow_us)
         loop.at(end.arrives_us, self._arrive, end, packet)
+
+    def set_distance(self, distance_us: int) -> None:
+        """The socket buffer is emptied once per round trip, so the smallest would be a permanent overload."""
+        self.distance_us, self.buffer_bytes = distance_us, max(self.buffer_bytes, _SMALL_BYTES[-1])
 
     def first_called(self, since_us: int) -> str | None:
         """The first member to which the program has sent data since that time."""

@@ -23,8 +23,6 @@ KEPT: Final = "session kept"
 RELEASE_S: Final = 5.0
 #: docs/client.md: a lease survives responses that take this share of its TTL.
 _RESPONSE_PER_TTL_MAX: Final = 2 / 3
-#: A smaller socket buffer, which is emptied once per round trip, cannot carry the responses to a distant program.
-_BUFFER_BYTES_MIN: Final = 1_000
 
 
 @dataclass(slots=True)
@@ -139,8 +137,6 @@ def _check_loss(program: Program, session: Session) -> None:
     since_us = world.calm_since_us + RECOVERY_US
     if machine is not None and machine.silenced_us is not None:
         since_us = max(since_us, machine.silenced_us + NOTICED_US)
-    if machine is not None and machine.route.distance_us and machine.route.buffer_bytes < _BUFFER_BYTES_MIN:
-        return
     # A member may need half a second to respond.
     response_s = 0.5 + (machine.route.distance_us / SECOND_US if machine else 0)
     is_excused = response_s > session.ttl_s * _RESPONSE_PER_TTL_MAX
