@@ -26,6 +26,7 @@ from tests.servers import trimaran as trimaran_server
 from trimaran.api import errors
 from trimaran.api.messages import StatusResponse
 from trimaran_client import ClientClosed, NotSent, OldCluster, Permission
+from trimaran_client.remote.caller import RemoteCaller
 from trimaran_client.remote.certificates import client_context
 
 pytestmark = pytest.mark.anyio
@@ -192,6 +193,28 @@ async def test_token_that_a_restored_etcd_ignores_is_replaced(server, tmp_path, 
                 with anyio.move_on_after(cancel_after_s), suppress(errors.DeadlineExceeded):
                     found = await client.get("k")
         assert found.value == b"saved"
+
+
+@pytest.mark.parametrize(("timeout_s", "cancel_after_s"), [(0.5, None), (None, 0.5)], ids=["timeout", "cancellation"])
+async def test_login_that_outlasts_every_call_still_succeeds(server, monkeypatch, timeout_s, cancel_after_s):
+    async def slow_login(*arguments, log_in=RemoteCaller._authenticate):
+        await anyio.sleep(0.6)
+        return await log_in(*arguments)
+
+    async with trimaran.connect(server.url) as root:
+        await root.auth.user_add("root", "pw")
+        await root.auth.user_grant_role("root", "root")
+        await root.auth.enable()
+    async with trimaran.connect(server.url, user="root", password="pw") as client:
+        await client.auth.user_change_password("root", "pw")  # which invalidates the token
+        monkeypatch.setattr(RemoteCaller, "_authenticate", slow_login)
+        results = []
+        with anyio.fail_after(SOON_S):
+            while not any(results):
+                results.append(None)
+                with anyio.move_on_after(cancel_after_s), suppress(errors.DeadlineExceeded):
+                    results[-1] = await client.using(timeout_s=timeout_s).increment("n")
+        assert results[0] is None
 
 
 async def test_token_is_requested_on_demand_and_renewed_when_rejected(server: Server) -> None:

@@ -182,13 +182,17 @@ class RemoteCaller:
 
     def note_unanswered(self) -> None:
         """A call has timed out or was cancelled. If its token may be the cause, replace that in the background."""
-        if self.tokens.may_be_ignored and not (self._is_replacing_token or self._closed):
-            self._is_replacing_token = True
-            self.tasks.start_soon(self._replace_token, self.tokens.current)
+        if self.tokens.may_be_ignored:
+            self.replace_token_soon(self.tokens.current)
 
-    async def _replace_token(self, ignored: str) -> None:
+    def replace_token_soon(self, old: str) -> None:
+        if not (self._is_replacing_token or self._closed):
+            self._is_replacing_token = True
+            self.tasks.start_soon(self._replace_token, old)
+
+    async def _replace_token(self, old: str) -> None:
         try:
-            await self.renew_token_in_time(ignored)
+            await self.renew_token_in_time(old)
         except (ApiError, ClientClosed) as error:
             LOG.info("the login after an unanswered call has failed: %s", error)
         await anyio.sleep(_REPLACEMENT_PAUSE_S)
@@ -393,10 +397,15 @@ class _Attempts(Generic[T]):
             raise failed from error
 
     async def _log_in(self, refused: str) -> None:
-        if self._ends_at is None:
-            await self._caller.renew_token_in_time(refused)
-        else:
-            await self._within(self._caller.renew_token(refused))
+        cancelled = anyio.get_cancelled_exc_class()
+        try:
+            if self._ends_at is None:
+                await self._caller.renew_token_in_time(refused)
+            else:
+                await self._within(self._caller.renew_token(refused))
+        except (_TimedOut, cancelled):  # every later call may be too short for a login too
+            self._caller.replace_token_soon(refused)
+            raise
 
     async def _wait_for_anyone(self, error: ApiError) -> None:
         """No endpoint could be reached: keep trying for a while, then raise."""
