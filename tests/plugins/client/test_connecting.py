@@ -8,6 +8,8 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
+from itertools import chain, repeat
+from math import inf
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
@@ -215,6 +217,28 @@ async def test_login_that_outlasts_every_call_still_succeeds(server, monkeypatch
                 with anyio.move_on_after(cancel_after_s), suppress(errors.DeadlineExceeded):
                     results[-1] = await client.using(timeout_s=timeout_s).increment("n")
         assert results[0] is None
+
+
+@pytest.mark.parametrize(
+    ("timeout_s", "delays_s"),
+    [(0.5, [0.6]), (None, [inf, inf, 0])],
+    ids=["outlasts the client's timeout", "hangs without blocking other logins"],
+)
+async def test_short_calls_recover_despite_a_slow_background_login(trimaran_url, monkeypatch, timeout_s, delays_s):
+    delays = chain(delays_s, repeat(delays_s[-1]))
+
+    async def slow_login(*arguments, log_in=RemoteCaller._authenticate):
+        await anyio.sleep(next(delays))
+        return await log_in(*arguments)
+
+    monkeypatch.setattr(RemoteCaller, "_authenticate", slow_login)
+    async with trimaran.connect(trimaran_url, user="root", password="pw", timeout_s=timeout_s) as client:
+        members = None
+        with anyio.fail_after(SOON_S):
+            while not members:
+                with suppress(errors.DeadlineExceeded):
+                    members = await client.using(timeout_s=0.5).cluster.members()
+                await anyio.sleep(0.05)  # so that the background login is the second one
 
 
 async def test_token_is_requested_on_demand_and_renewed_when_rejected(server: Server) -> None:

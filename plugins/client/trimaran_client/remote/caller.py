@@ -53,6 +53,8 @@ _STATUS_TIMEOUT_S = 2.0
 _TOKENS_MAX = 4
 #: The pause after a login that an unanswered call has caused. The server may only be overloaded, and logins are costly.
 _REPLACEMENT_PAUSE_S = 10.0
+#: The minimum time limit for that login, because the client's own timeout may be too short for any login.
+_REPLACEMENT_TIMEOUT_S = 30.0
 
 
 class _TimedOut(Exception):
@@ -191,10 +193,13 @@ class RemoteCaller:
             self.tasks.start_soon(self._replace_token, old)
 
     async def _replace_token(self, old: str) -> None:
+        """Calls do not wait for this login, because its member may hang."""
         try:
-            await self.renew_token_in_time(old)
-        except (ApiError, ClientClosed) as error:
-            LOG.info("the login after an unanswered call has failed: %s", error)
+            if self.tokens.current == old:
+                with anyio.fail_after(max(self._login_timeout_s or 0, _REPLACEMENT_TIMEOUT_S)):
+                    await self.tokens.log_in(self._authenticate)
+        except (ApiError, ClientClosed, TimeoutError) as error:
+            LOG.info("the login after an unanswered call has failed: %r", error)
         await anyio.sleep(_REPLACEMENT_PAUSE_S)
         self._is_replacing_token = False
 
