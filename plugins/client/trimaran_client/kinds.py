@@ -44,7 +44,7 @@ class _AsyncOnly(partial[Any]):
         check_async(*args, *kwargs.values())
         return self.func(*args, **kwargs)
 
-    def __get__(self, instance: object, _owner: type | None = None) -> Callable[..., Any]:
+    def __get__(self, instance: object, _owner: type | None = None) -> Any:
         return self if instance is None else MethodType(self, instance)
 
     def __reduce__(self) -> str:
