@@ -26,6 +26,7 @@ class _Runs:
         #: The scheduled time of each.
         self.due_at: list[float] = []
         self.busy_until_us = 0.0
+        self.count_before_draining = 0
 
 
 async def run_periodically(program: Program) -> None:
@@ -37,7 +38,8 @@ async def run_periodically(program: Program) -> None:
         if program.random.random() < 0.2:
             await job.stop()
             job.start(function)
-    count = len(runs.due_at)
+    # Once a worker whose clock is ahead has left, the job may pause for longer than the simulation lasts (schedule.py).
+    count = runs.count_before_draining if has_wrong_clock(program.world.plan) else len(runs.due_at)
     while len(runs.due_at) == count:  # noqa: ASYNC110  # it never ends if the job has stopped
         await anyio.sleep(0.2)
     await job.stop()
@@ -54,6 +56,7 @@ async def _run(program: Program, runs: _Runs, run: Run) -> None:
     if periods > 1 and not _may_have_missed_period(program, runs):
         program.fail(NO_PERIOD_SKIPPED, f"a run for {due_at} follows that for {runs.due_at[-1]}")
     runs.due_at.append(due_at)
+    runs.count_before_draining += not program.world.draining
     duration_s = 3 * _PERIOD_S if program.random.random() < 0.2 else 0.1 * program.random.random()
     runs.busy_until_us = program.world.loop.now_us + duration_s * SECOND_US
     with holding(Holder(program, _NAME, lambda: run.lost, run.held)):
