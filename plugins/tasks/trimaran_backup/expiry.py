@@ -40,10 +40,7 @@ async def expire(run: Run, catalog: Catalog) -> bool:
         expired = await run.in_thread(partial(catalog.replaced_by, base))
         if not expired:
             break
-        try:
-            await run.in_thread(partial(verify, run, catalog, base))
-        except UnusableError as error:
-            run.found_unusable(base, str(error))
+        if not await is_intact(run, catalog, base):
             has_found_damage = True
             continue
         for file in expired:
@@ -76,7 +73,17 @@ def old_dates(dates: Sequence[int], retention_s: float) -> list[bool]:
     return [min(age_s, dates[-1] - date) >= needed_s for date, age_s in zip(dates, ages_s, strict=True)]
 
 
-def verify(run: Run, catalog: Catalog, snapshot: ArchiveFile) -> None:
+async def is_intact(run: Run, catalog: Catalog, snapshot: ArchiveFile) -> bool:
+    """Reads the snapshot, and reports it if it is damaged."""
+    try:
+        await run.in_thread(partial(_verify, run, catalog, snapshot))
+    except UnusableError as error:
+        run.found_unusable(snapshot, str(error))
+        return False
+    return True
+
+
+def _verify(run: Run, catalog: Catalog, snapshot: ArchiveFile) -> None:
     """Blocks. The recorded digest also works if the snapshot's key has been retired since."""
     expected, path = run.memory.ages.digest(snapshot), f"{catalog.folder}{snapshot}"
     if expected and stored_digest(catalog.folder, snapshot) == expected:

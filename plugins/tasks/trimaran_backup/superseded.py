@@ -16,8 +16,7 @@ import trio
 
 from trimaran_backup.catalog import Catalog, timelines
 from trimaran_backup.destination import listing
-from trimaran_backup.errors import UnusableError
-from trimaran_backup.expiry import old_dates, verify
+from trimaran_backup.expiry import is_intact, old_dates
 from trimaran_backup.names import AGES, HEAD, FileKind, Timeline
 from trimaran_backup.origins import Restore, restores
 from trimaran_backup.run import Position, Run
@@ -54,7 +53,11 @@ async def delete_superseded(run: Run, position: Position, catalog: Catalog) -> N
         old = await run.in_thread(partial(Catalog.read, run.destination.folder(str(timeline))))
         if not _has_expired(old, revision, cutoff.second):
             continue
-        if not (is_verified := is_verified or await _is_intact(run, catalog)) or not await _empty(run, old):
+        is_verified = is_verified or await is_intact(run, catalog, catalog.snapshots[-1])
+        if not is_verified:
+            run.needs_review()
+            return
+        if not await _empty(run, old):
             return
         await run.in_thread(partial(run.destination.delete, str(timeline)))
         run.log.info("backup_expired", files=len(old.files), folder=str(old.folder))
@@ -106,16 +109,6 @@ def _has_expired(old: Catalog, contained_revision: int, second: float) -> bool:
     if old.tip is None:
         return True
     return old.tip.second <= second and (old.tip.revision <= contained_revision or not old.has_snapshot)
-
-
-async def _is_intact(run: Run, catalog: Catalog) -> bool:
-    try:
-        await run.in_thread(partial(verify, run, catalog, catalog.snapshots[-1]))
-    except UnusableError as error:
-        run.found_unusable(catalog.snapshots[-1], str(error))
-        run.needs_review()
-        return False
-    return True
 
 
 async def _empty(run: Run, old: Catalog) -> bool:

@@ -47,10 +47,10 @@ def test_member_verifies_a_snapshot_whose_digest_is_not_recorded(is_encrypted, t
         file = file._replace(key_id=next(iter(keys.file_status()[0])))
     catalog = SimpleNamespace(folder=Bucket(file, keys and keys.active()))
     run = SimpleNamespace(memory=SimpleNamespace(ages=Ages()), inspector=lambda catalog: Inspector(catalog, keys))
-    expiry.verify(run, catalog, file)
+    expiry._verify(run, catalog, file)
     catalog.folder.data[2_000_000] ^= 1
     with pytest.raises(UnusableError, match="damaged"):
-        expiry.verify(run, catalog, file)
+        expiry._verify(run, catalog, file)
 
 
 def test_restore_names_the_temporary_directory():
