@@ -245,7 +245,7 @@ BACKUP_BUGS = [
     ),
     (
         Mutation(
-            "expiry trusts a snapshot", "trimaran_backup.expiry:expire", "partial(_verify, run, catalog, base)", "bool"
+            "expiry trusts a snapshot", "trimaran_backup.expiry:expire", "await is_intact(run, catalog, base)", "True"
         ),
         lambda plan: sum((fault.detail, fault.value) == ("damages a file", 0) for fault in plan.faults) > 1,
         "backup: retained",
