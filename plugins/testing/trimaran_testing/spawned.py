@@ -88,7 +88,7 @@ def forks_if_needed(test: _Test) -> _Test:
     @wraps(test)
     def run(self: object, tmp_path: Path) -> None:
         def repeat(method: str) -> Exception | None:
-            return _Attempt(method).failure(partial(test, self), Path(mkdtemp(dir=tmp_path.parent)))
+            return _Attempt(method).failure(partial(test, self), Path(mkdtemp(dir=tmp_path)))
 
         first = _Attempt()
         if (error := first.failure(partial(test, self), tmp_path)) is None:

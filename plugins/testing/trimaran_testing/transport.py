@@ -363,9 +363,11 @@ class PeerTransportContract(DialingTests):
         self._run(test, tmp_path)
 
     @promised(TransportPlugin, "also where a killed process has left its address behind")
-    @forks_if_needed
     def test_killed_member_can_rebind_its_address(self, tmp_path: Path) -> None:
-        members = self.open(tmp_path)
+        members = self.open(tmp_path)  # not repeated with the rest, because suites rely on one call per test
+        forks_if_needed(lambda *_: self._kill_and_rebind(members))(self, tmp_path)
+
+    def _kill_and_rebind(self, members: Members) -> None:
         with spawned(self, partial(_listen, members)) as child:
             urls = []
             while url := child.read_line():

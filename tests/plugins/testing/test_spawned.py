@@ -6,12 +6,14 @@ import socket
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
 from functools import cache, partial
 from unittest import SkipTest, mock
 
 import pytest
 
 from tests.build import python_path
+from tests.plugins.transport.suites import TcpSuite
 from trimaran.hooks.wrapper import Wrapper
 from trimaran_testing import StorageContract, open_wrapped
 from trimaran_testing.handover import pack
@@ -199,6 +201,37 @@ def test_missing_state_does_not_make_a_store_seem_volatile(tmp_path):
         suite.test_appended_entries_survive_a_kill(tmp_path)
     except SkipTest as skipped:
         pytest.fail(str(skipped))
+
+
+def test_repeated_test_gets_an_empty_folder_inside_its_own(tmp_path):
+    @forks_if_needed
+    def test(suite, path):
+        assert path.is_relative_to(tmp_path)
+        (path / "store").mkdir()
+        assert suite.is_forked()
+
+    test(Suite(), tmp_path)
+
+
+def open_in_fork(expected_pid, open_transport, options):
+    assert first_pid() == expected_pid
+    return open_transport(options)
+
+
+class CachingTransport(TcpSuite):
+    opened = 0
+
+    def open(self, folder):
+        self.opened += 1
+        members = super().open(folder)
+        plugin = replace(members.plugin, open=partial(open_in_fork, first_pid(), members.plugin.open))
+        return members._replace(plugin=plugin)
+
+
+def test_transport_suite_is_opened_once_even_if_its_test_is_repeated(tmp_path):
+    suite = CachingTransport()
+    suite.test_killed_member_can_rebind_its_address(tmp_path)
+    assert suite.opened == 1
 
 
 @pytest.mark.parametrize("failing_runs", [1, 3])
