@@ -232,6 +232,9 @@ def test_transport_suite_is_opened_once_even_if_its_test_is_repeated(tmp_path):
     suite = CachingTransport()
     suite.test_killed_member_can_rebind_its_address(tmp_path)
     assert suite.opened == 1
+    suite.start_method = "spawn"
+    with pytest.raises(AssertionError, match="child process raised"):
+        suite.test_killed_member_can_rebind_its_address(tmp_path)
 
 
 @pytest.mark.parametrize("failing_runs", [1, 3])
