@@ -36,6 +36,8 @@ DSN_VARIABLE = "TEST_ORDER_DSN"
 HEALTHY_WITHIN_S = 30.0
 #: As in deploy/. A leader without a quorum may wait for up to 10 s to complete its backup.
 STOPPED_WITHIN_S = 30.0
+#: etcdctl's dial timeout also covers the login, and hashing a password on a busy machine can exceed the default of 2 s.
+ETCDCTL_ENV = {"ETCDCTL_API": "3", "ETCDCTL_DIAL_TIMEOUT": "15s"}
 #: Enough for the stacks of a member's threads, and the events before them.
 LOG_BYTES_SHOWN = 12_000
 # etcd's defaults; the ids of the member and of the cluster are hashes over these two strings.

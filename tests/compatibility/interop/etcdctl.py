@@ -5,7 +5,7 @@ from __future__ import annotations
 import subprocess
 from pathlib import Path
 
-from tests.servers import Server, require_tool
+from tests.servers import ETCDCTL_ENV, Server, require_tool
 
 #: A command that takes longer than this hangs.
 WITHIN_S = 90
@@ -15,7 +15,7 @@ def etcdctl(server: Server, *arguments: str, stdin: str = "", folder: Path | Non
     """Run etcdctl; returns its exit code, standard output and standard error."""
     done = subprocess.run(
         [require_tool("etcdctl"), "--endpoints", server.url, *arguments],
-        env={"ETCDCTL_API": "3", "ETCDCTL_DIAL_TIMEOUT": "15s", "PATH": "/usr/local/bin:/usr/bin:/bin"},
+        env={**ETCDCTL_ENV, "PATH": "/usr/local/bin:/usr/bin:/bin"},
         input=stdin,
         capture_output=True,
         text=True,

@@ -12,7 +12,7 @@ import trustme
 from click.testing import CliRunner
 
 from tests.compatibility.interop.etcdctl import etcdctl
-from tests.servers import Server, etcd, require_tool, running, trimaran
+from tests.servers import ETCDCTL_ENV, Server, etcd, require_tool, running, trimaran
 from trimaran_cli import main
 
 pytestmark = pytest.mark.long
@@ -218,7 +218,7 @@ def test_certificate_common_name_is_the_user(tmp_path: Path) -> None:
 def _watch(url: str) -> subprocess.Popen[str]:
     return subprocess.Popen(
         [require_tool("etcdctl"), "--endpoints", url, U, "watch", "k", "--rev=1"],
-        env={"ETCDCTL_API": "3"},
+        env=ETCDCTL_ENV,
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,
         text=True,

@@ -28,7 +28,7 @@ from tests.compatibility.interop.etcdctl import etcdctl
 from tests.doc_examples import shown
 from tests.plugins.auth.calls import call
 from tests.plugins.auth.keys import key
-from tests.servers import REPOSITORY, Server, child_environment, free_port, require_tool, running, trimaran
+from tests.servers import ETCDCTL_ENV, REPOSITORY, Server, child_environment, free_port, require_tool, running, trimaran
 from trimaran import connect_blocking
 from trimaran.api import messages as m
 from trimaran.api.errors import TokenPending
@@ -242,7 +242,7 @@ def test_two_teams_example_works_as_printed(provider: IdentityProvider, tmp_path
     with running(trimaran(tmp_path / "member", "--config-file", str(tmp_path / "trimaran.toml"))) as server:
         tokens = {name.upper(): id_token(provider, name) for name in ("alice", "bob")}
         path = os.pathsep.join([str(Path(sys.executable).parent), os.environ["PATH"]])
-        environment = child_environment() | tokens | {"PATH": path, "ETCDCTL_ENDPOINTS": server.url}
+        environment = child_environment() | ETCDCTL_ENV | tokens | {"PATH": path, "ETCDCTL_ENDPOINTS": server.url}
 
         def run(command: str) -> list[str]:
             done = subprocess.run(

@@ -14,7 +14,7 @@ from typing import NamedTuple
 from click.testing import CliRunner
 
 from tests.build import PYTHONPATH
-from tests.servers import Server, require_tool
+from tests.servers import ETCDCTL_ENV, Server, require_tool
 from trimaran_cli import main
 
 WITHIN_S = 90
@@ -29,7 +29,7 @@ class Outcome(NamedTuple):
 def etcdctl(server: Server, *words: str, stdin: str = "") -> Outcome:
     done = subprocess.run(
         [require_tool("etcdctl"), "--endpoints", server.url, *words],
-        env={"ETCDCTL_API": "3", "PATH": os.environ["PATH"]},
+        env={**ETCDCTL_ENV, "PATH": os.environ["PATH"]},
         input=stdin.encode(),
         capture_output=True,
         timeout=WITHIN_S,

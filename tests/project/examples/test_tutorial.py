@@ -13,7 +13,7 @@ import pytest
 
 from tests.build import PYTHONPATH, REPOSITORY
 from tests.doc_examples import first_lines, shown
-from tests.servers import Server, etcd, free_port, require_tool, running, trimaran
+from tests.servers import ETCDCTL_ENV, Server, etcd, free_port, require_tool, running, trimaran
 
 pytestmark = pytest.mark.long
 
@@ -78,7 +78,7 @@ def _server(kind: str, tmp_path: Path, folder: str) -> Server:
 def _run_block(block: str, ports: dict[str, str], folder: Path) -> int:
     """Run the commands of a block; return their number."""
     environment = {
-        "ETCDCTL_API": "3",
+        **ETCDCTL_ENV,
         "PATH": f"{folder / 'bin'}:/usr/local/bin:/usr/bin:/bin",
         "PYTHONPATH": PYTHONPATH,
         "LC_ALL": "C.UTF-8",

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 import grpc
 import pytest
 
-from tests.servers import require_tool
+from tests.servers import ETCDCTL_ENV, require_tool
 from tests.system.cluster.harness import Cluster, cluster_of
 from trimaran.api import messages as pb
 
@@ -32,7 +32,7 @@ def etcdctl(at: str, *arguments: str) -> tuple[int, str]:
     """Run the command; returns the exit code and the whole output."""
     done = subprocess.run(
         [require_tool("etcdctl"), "--endpoints", at, *arguments],
-        env={"ETCDCTL_API": "3", "ETCDCTL_DIAL_TIMEOUT": "15s"},  # it covers the login; the default is 2 s
+        env=ETCDCTL_ENV,
         capture_output=True,
         text=True,
         timeout=60,

@@ -11,7 +11,7 @@ import pytest
 import trustme
 
 from tests.plugins.transport.certificates import member_files
-from tests.servers import require_tool
+from tests.servers import ETCDCTL_ENV, require_tool
 from tests.system.cluster.client import Client
 from tests.system.cluster.harness import cluster_of, events, wait_for
 from tests.system.cluster.history import eventually
@@ -106,7 +106,7 @@ def test_member_rejoins_over_nacl_with_auth_enabled():
 
         def etcdctl(name, *arguments):
             command = [require_tool("etcdctl"), "--endpoints", cluster.members[name].address, *arguments]
-            return subprocess.run(command, capture_output=True, text=True, check=False)
+            return subprocess.run(command, env=ETCDCTL_ENV, capture_output=True, text=True, check=False)
 
         for step in ("put k v", "user add root:pw", "user grant-role root root", "auth enable"):
             assert etcdctl("m1", *step.split()).returncode == 0

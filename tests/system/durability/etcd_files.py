@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from tests.servers import Server, etcd, require_tool, running
+from tests.servers import ETCDCTL_ENV, Server, etcd, require_tool, running
 
 ROOT = ("--user", "root:secret")
 
@@ -25,7 +25,7 @@ class EtcdFiles:
 
 def etcdctl(url: str, *arguments: str, stdin: str = "") -> str:
     command = [require_tool("etcdctl"), "--endpoints", url, *arguments]
-    environment = {**os.environ, "ETCDCTL_API": "3"}
+    environment = os.environ | ETCDCTL_ENV
     done = subprocess.run(command, input=stdin, capture_output=True, text=True, timeout=60, env=environment)
     assert done.returncode == 0, f"{command}: {done.stderr}"
     return done.stdout
