@@ -145,7 +145,7 @@ def test_invalid_fault_name_is_refused() -> None:
 
 def test_release_has_no_known_fault() -> None:
     newest = next(line for line in (REPOSITORY / "CHANGELOG.md").read_text().splitlines() if line.startswith("## "))
-    assert "Unreleased" in newest or not KNOWN_FAULTS
+    assert "unreleased" in newest.lower() or not KNOWN_FAULTS
 
 
 def test_invalid_replay_filter_is_refused() -> None:
