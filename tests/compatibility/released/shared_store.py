@@ -13,7 +13,7 @@ FAR_S = 10**9
 def write(directory):
     with trimaran.open_store_blocking(directory) as store:
         ran = threading.Event()
-        job = store.periodic("report", FAR_S, ran.set)
+        job = store.periodic("report", FAR_S, ran.set, label="worker")  # the default would record the host name
         ran.wait()
         job.stop()
         store.work_queue("mail").enqueue(b"later", delay_s=FAR_S)
