@@ -111,9 +111,8 @@ class Admission:
 
     def _admitted(self, new_id: int) -> JoinResponse:
         machine = self._member.machine
-        return JoinResponse(
-            Standing.ADMITTED, member=new_id, roster=encode_roster(machine.members, machine.version.current)
-        )
+        roster = encode_roster(machine.members, machine.version.current, machine.applied_index)
+        return JoinResponse(Standing.ADMITTED, member=new_id, roster=roster)
 
     # At the leader.
 

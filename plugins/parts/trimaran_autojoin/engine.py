@@ -11,7 +11,7 @@ from typing import Final
 import trio
 
 from trimaran.api.learner_policy import MANUAL
-from trimaran.hooks.log import Logger
+from trimaran.hooks.log import Logger, QuietLog
 from trimaran.hooks.storage import LogContents
 from trimaran.hooks.transport import Link, LinkError
 from trimaran.member.base.steps import Steps, run
@@ -20,7 +20,7 @@ from trimaran.runtime.base.config import AUTO, ConfigError, NodeConfig
 from trimaran.runtime.cluster.engine import EngineOwner, Resources
 from trimaran.runtime.cluster.exchange import Exchange
 from trimaran.runtime.cluster.initial_cluster import checked_initial_cluster
-from trimaran.runtime.cluster.join import Place
+from trimaran.runtime.cluster.join import Place, Roster, ask_each_member, decode_roster, newest_roster
 from trimaran.runtime.cluster.start import ConsensusEngine
 from trimaran.runtime.links.greeting import Greeting, OutdatedError, Purpose, RemovedError
 from trimaran.runtime.links.peer import REDIAL_MAX_S
@@ -32,7 +32,7 @@ from trimaran.state.membership import MemberInfo
 from trimaran_autojoin.admission import PROMOTION, Admission, unproved_claim
 from trimaran_autojoin.protocol import LISTEN_S, ROUND_S, Found, JoinRequest, JoinResponse, Newcomer, Standing
 
-#: The pause between two rounds of requests, the wait at its own URL, and how often a reason to wait is logged.
+#: The pause between two rounds of requests, the wait at its own URL or for rosters, and how often a reason to wait is logged.
 _ROUND_PAUSE_S: Final = 0.1
 _PROBE_S: Final = 2.0
 _LOG_AGAIN_S: Final = 30.0
@@ -137,21 +137,38 @@ async def _ask_all(
             link = await peers.dial(url, Greeting(Purpose.JOIN, 0, 0, 0))
             try:
                 await link.send([request.encode()])
-                responses[url] = JoinResponse.decode(next(iter(await link.receive()), b""))
+                response = JoinResponse.decode(next(iter(await link.receive()), b""))
             finally:
                 with trio.CancelScope(shield=True):
                     await link.aclose()
         except (LinkError, RemovedError, OutdatedError, ValueError) as error:
             failed(str(error) if isinstance(error, LinkError) else f"{url}: {error}")
         else:
-            if responses[url].standing is Standing.ADMITTED:
+            if response.standing is Standing.ADMITTED:
+                timeout.deadline += _PROBE_S  # or a hung member could make every round expire during the check
+                if await _is_outdated(response, peers, urls):
+                    response = JoinResponse(Standing.RUNNING, f"{url} has an outdated list of members")
+            responses[url] = response
+            if response.standing is Standing.ADMITTED:
                 nursery.cancel_scope.cancel()
 
-    with trio.move_on_after(within_s):
+    with trio.move_on_after(within_s) as timeout:
         async with trio.open_nursery() as nursery:
             for url in urls:
                 nursery.start_soon(ask, url)
     return responses
+
+
+async def _is_outdated(admitted: JoinResponse, peers: Peers, urls: Sequence[str]) -> bool:
+    """Any member offers an ID from `member add` without asking the leader, so that ID may since have been used or removed."""
+
+    def is_unclaimed(roster: Roster) -> bool:
+        return any(each.id == admitted.member and not each.name for each in roster.members)
+
+    offered = decode_roster(admitted.roster)
+    if not is_unclaimed(offered):
+        return False  # the leader has created it for this request
+    return not is_unclaimed(newest_roster(offered, await ask_each_member(peers, urls, _PROBE_S, QuietLog())))
 
 
 async def _respond_as_member(admission: Admission, peers: Peers, link: Link) -> None:

@@ -12,7 +12,7 @@ from trimaran.hooks.storage import StorageCorruptError
 from trimaran.mvcc.batch import WriteBatch
 from trimaran.raft import ConfChange, ConfChangeKind, Entry, EntryKind, HardState
 from trimaran.runtime.base.config import ConfigError
-from trimaran.runtime.cluster.join import Roster, decode_roster, encode_roster, place_in
+from trimaran.runtime.cluster.join import Roster, decode_roster, encode_roster, newest_roster, place_in
 from trimaran.runtime.cluster.new_cluster import alone
 from trimaran.runtime.links.greeting import Greeting, GreetingResult, Purpose, check_greeting, decode_greeting
 from trimaran.runtime.storage.identity import Identity, read_identity, write_identity
@@ -109,11 +109,20 @@ def test_greeting_is_accepted_or_refused(
 # Joining.
 
 
-def test_roster_round_trips() -> None:
-    roster = decode_roster(encode_roster(members(), VERSIONS[-1]))
-    assert roster == Roster(CLUSTER, THREE, VERSIONS[-1])
+@pytest.mark.parametrize("applied", [None, 0, 7])
+def test_roster_round_trips(applied) -> None:
+    roster = decode_roster(encode_roster(members(), VERSIONS[-1], applied))
+    assert roster == Roster(CLUSTER, THREE, VERSIONS[-1], applied)
     with pytest.raises(ValueError, match="cannot be decoded"):
         decode_roster(b"\0\0\0")
+
+
+def test_roster_is_replaced_only_by_a_provably_newer_one_of_its_cluster():
+    unknown, empty, old, new = (Roster(CLUSTER, THREE, VERSIONS[-1], applied) for applied in (None, 0, 5, 6))
+    foreign = Roster(CLUSTER + 1, THREE, VERSIONS[-1], 100)
+    assert newest_roster(empty, [unknown, new, foreign, old]) is new
+    assert newest_roster(new, [old]) is new
+    assert newest_roster(unknown, [new]) is unknown
 
 
 def test_a_member_finds_itself_by_its_peer_urls() -> None:

@@ -176,7 +176,7 @@ class Exchange:
         return self._member.machine.applied_index, self._consensus.last_index
 
     def roster(self) -> bytes:
-        return encode_roster(self.members, self.cluster_version)
+        return encode_roster(self.members, self.cluster_version, self._member.machine.applied_index)
 
     def decode(self, data: bytes) -> Message | PeerRpc:
         return decode_peer_message(data, self._consensus.decode)

@@ -15,9 +15,11 @@ from google.protobuf.message import DecodeError
 from trimaran.api import messages as pb
 from trimaran.hooks.log import Logger
 from trimaran.hooks.transport import LinkError
-from trimaran.runtime.base.config import ConfigError
+from trimaran.runtime.base.config import ConfigError, NodeConfig
+from trimaran.runtime.cluster.initial_cluster import as_registered, checked_initial_cluster
 from trimaran.runtime.links.greeting import OutdatedError, RemovedError
 from trimaran.runtime.links.peers import Peers
+from trimaran.runtime.storage.identity import REPLACE_ADVICE
 from trimaran.state.cluster_version import objection
 from trimaran.state.membership import MemberInfo, Membership, member_info
 from trimaran.state.version import Version
@@ -25,6 +27,8 @@ from trimaran.state.version import Version
 #: Interval between attempts, and how long members have to respond in total.
 _ASK_AGAIN_S = 1.0
 ASK_FOR_S = 30.0
+#: Retries after a mismatch, one election timeout apart: followers may need a new leader to learn of `member add`.
+_MISMATCH_RETRIES = 5
 
 _CLUSTER = Struct(">QHHH")  # cluster id, its version
 
@@ -33,6 +37,8 @@ class Roster(NamedTuple):
     cluster: int
     members: Sequence[MemberInfo]
     version: Version
+    #: The sender's applied index. Releases before 0.6.1 do not send it.
+    applied: int | None = None
 
 
 class Place(NamedTuple):
@@ -42,8 +48,10 @@ class Place(NamedTuple):
     roster: Roster
 
 
-def encode_roster(members: Membership, version: Version) -> bytes:
+def encode_roster(members: Membership, version: Version, applied: int | None = None) -> bytes:
     listed = pb.MemberListResponse(members=[member.whole() for member in members.all()])
+    if applied is not None:
+        listed.header.revision = applied  # earlier releases ignore the header
     return _CLUSTER.pack(members.cluster_id, *version) + listed.SerializeToString()
 
 
@@ -54,7 +62,16 @@ def decode_roster(data: bytes) -> Roster:
         listed = pb.MemberListResponse.FromString(data[_CLUSTER.size :])
     except (error, DecodeError) as exc:
         raise ValueError(f"a roster of {len(data)} bytes cannot be decoded: {exc}") from exc
-    return Roster(cluster, [member_info(member) for member in listed.members], Version(*version))
+    applied = listed.header.revision if listed.HasField("header") else None
+    return Roster(cluster, [member_info(member) for member in listed.members], Version(*version), applied)
+
+
+def newest_roster(known: Roster, others: Sequence[Roster]) -> Roster:
+    """`known`, unless another roster of its cluster is provably newer."""
+    if known.applied is None:
+        return known
+    comparable = [each for each in others if each.cluster == known.cluster]
+    return max([known, *comparable], key=lambda each: each.applied or 0)
 
 
 async def ask_members(peers: Peers, urls: Sequence[str], log: Logger) -> Roster | None:
@@ -94,6 +111,37 @@ async def find_cluster(peers: Peers, urls: Sequence[str], log: Logger) -> Roster
         f"no member of --initial-cluster responded at {', '.join(urls) or 'any other URL'} within {ASK_FOR_S:g} s: start "
         "them first, or use --initial-cluster-state new for a new cluster"
     )
+
+
+async def find_place(config: NodeConfig, peers: Peers, log: Logger) -> Place:
+    """The membership that `member add` has created for this member. Raises ConfigError.
+
+    `member add` returns as soon as one member has applied it, so any other member's roster may be outdated.
+    """
+    initial = await checked_initial_cluster(config)
+    others = [url for name, urls in initial.items() if name != config.name for url in urls]
+    roster, retries = await find_cluster(peers, others, log), 0
+    while True:
+        roster = newest_roster(roster, await ask_each_member(peers, others, peers.timeout_s, log))
+        try:
+            return await _unused_place(roster, initial, config.name)
+        except ConfigError as mismatch:
+            if retries == _MISMATCH_RETRIES:
+                raise
+            log.info("join_delayed", reason=str(mismatch))
+        retries += 1
+        await trio.sleep(config.election_timeout_s)
+
+
+async def _unused_place(roster: Roster, initial: Mapping[str, Sequence[str]], own_name: str) -> Place:
+    own = place_in(roster, await as_registered(initial, roster.members), own_name)
+    if own.published:
+        raise missing_data(own)
+    return Place(own.id, roster)
+
+
+def missing_data(own: MemberInfo) -> ConfigError:
+    return ConfigError(f"member {own.id:x} ({own.name}) was started before, but its data is missing: {REPLACE_ADVICE}")
 
 
 def place_in(roster: Roster, initial: Mapping[str, Sequence[str]], own_name: str) -> MemberInfo:

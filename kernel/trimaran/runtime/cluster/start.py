@@ -24,12 +24,12 @@ from trimaran.runtime.cluster.decision import File, Listing, Mark, Refusal, Step
 from trimaran.runtime.cluster.engine import EngineOwner, Resources
 from trimaran.runtime.cluster.exchange import Exchange
 from trimaran.runtime.cluster.findings import Findings
-from trimaran.runtime.cluster.initial_cluster import as_registered, checked_initial_cluster
-from trimaran.runtime.cluster.join import Place, ask_each_member, find_cluster, place_in
+from trimaran.runtime.cluster.initial_cluster import checked_initial_cluster
+from trimaran.runtime.cluster.join import Place, ask_each_member, find_place, missing_data
 from trimaran.runtime.cluster.new_cluster import alone
 from trimaran.runtime.cluster.repair import end_repair, load_log, mismatch, read_log
 from trimaran.runtime.links.peers import Peers
-from trimaran.runtime.storage.identity import REPLACE_ADVICE, Identity, new_incarnation, write_identity
+from trimaran.runtime.storage.identity import Identity, new_incarnation, write_identity
 from trimaran.runtime.storage.install import settle
 from trimaran.runtime.storage.stores import LOG_ADVICE, Stores, StoreWork
 from trimaran.state.machine import Machine
@@ -114,7 +114,7 @@ class ConsensusEngine:
         else:
             peers.incarnation = new_incarnation(resources.random)
             if step is Step.JOIN:
-                place = await _added_place(config, peers, log)
+                place = await find_place(config, peers, log)
             own_id = (
                 _join(place, stores, peers, machine, log)
                 if place
@@ -218,19 +218,6 @@ async def _found(config: NodeConfig, stores: Stores, peers: Peers, machine: Mach
     return own.id
 
 
-async def _added_place(config: NodeConfig, peers: Peers, log: Logger) -> Place:
-    """The membership that `member add` has created for this member."""
-    wanted = await checked_initial_cluster(config)
-    others = [url for name, urls in wanted.items() if name != config.name for url in urls]
-    roster = await find_cluster(peers, others, log)
-    own = place_in(roster, await as_registered(wanted, roster.members), config.name)
-    if own.published:
-        raise ConfigError(
-            f"member {own.id:x} ({own.name}) was started before, but its data is missing: {REPLACE_ADVICE}"
-        )
-    return Place(own.id, roster)
-
-
 def _join(place: Place, stores: Stores, peers: Peers, machine: Machine, log: Logger) -> int:
     roster = place.roster
     own = next(member for member in roster.members if member.id == place.member)
@@ -263,9 +250,7 @@ async def _check_not_here_before(
                 "(`member add`), start it with --initial-cluster-state existing"
             )
         if found.published:
-            raise ConfigError(
-                f"member {own.id:x} ({own.name}) was started before, but its data is missing: {REPLACE_ADVICE}"
-            )
+            raise missing_data(own)
         if roster.cluster != cluster and unrestored == cluster:
             raise ConfigError(
                 f"cluster {roster.cluster:x} was restored from a backup, but its member {own.name} has no data: empty "

@@ -184,6 +184,7 @@ class SimulatedTransport:
             return
         link = dialing.other = self._make_link(self._host, dialing.dialer, dialing.listener, dialing.greeting)
         link.other, link.proved = dialing, self._members_at(link.remote)
+        link.is_lossy = False  # also if the member has dialed its own address
         if handshake_us := self._host.world.weather.handshake_us:
             delay_us = self._host.random.randint(handshake_us // 2, handshake_us)
             self._host.world.loop.after(delay_us, link.process.enter, self._welcome, link)

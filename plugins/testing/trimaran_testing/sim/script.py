@@ -60,7 +60,7 @@ MILD: Final = Weather(
 _WITHIN_S: Final = 60.0
 #: The length of a fault that lasts until `heal`.
 _FOREVER_S: Final = 1e6
-#: The time for a membership change to reach the followers. A newcomer stops if it asks one that does not know of it.
+#: The time for a membership change to reach the followers.
 _SPREAD_S: Final = 0.3
 #: A wait tests its condition at this interval.
 _STEP_US: Final = 2_000
