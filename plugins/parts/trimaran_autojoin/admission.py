@@ -76,8 +76,8 @@ class Admission:
         if self._is_banned(request.name):
             return JoinResponse(Standing.RUNNING, _BANNED)
         for each in members.all():
-            # Added with `member add`. It may count as a voter already, so no leader can be elected without it.
-            if not each.name and not each.incarnation and _addresses(each) == _addresses(request):
+            # Such a member may count as a voter already, so no leader can be elected without it.
+            if is_reserved_for(each, request):
                 return self._admitted(each.id)
         if not member.has_leader:
             return JoinResponse(
@@ -209,6 +209,11 @@ class Admission:
             self._member.host.warn("dead_member_not_removed", peer=f"{dead.id:x}", reason=error.text)
         finally:
             self._removing = False
+
+
+def is_reserved_for(member: MemberInfo, request: JoinRequest) -> bool:
+    """Whether `member add` has created this member at the newcomer's URLs, and no process has used it yet."""
+    return not member.name and not member.incarnation and _addresses(member) == _addresses(request)
 
 
 def _is_same(member: MemberInfo, request: JoinRequest) -> bool:

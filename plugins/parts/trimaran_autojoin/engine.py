@@ -29,7 +29,7 @@ from trimaran.runtime.storage.identity import mark_removed, read_identity
 from trimaran.runtime.storage.stores import Stores, StoreWork
 from trimaran.state.cluster_version import objection
 from trimaran.state.membership import MemberInfo
-from trimaran_autojoin.admission import PROMOTION, Admission, unproved_claim
+from trimaran_autojoin.admission import PROMOTION, Admission, is_reserved_for, unproved_claim
 from trimaran_autojoin.protocol import LISTEN_S, ROUND_S, Found, JoinRequest, JoinResponse, Newcomer, Standing
 
 #: The pause between two rounds of requests, the wait at its own URL or for rosters, and how often a reason to wait is logged.
@@ -146,7 +146,7 @@ async def _ask_all(
         else:
             if response.standing is Standing.ADMITTED:
                 timeout.deadline += _PROBE_S  # or a hung member could make every round expire during the check
-                if await _is_outdated(response, peers, urls):
+                if await _is_outdated(response, request, peers, urls):
                     response = JoinResponse(Standing.RUNNING, f"{url} has an outdated list of members")
             responses[url] = response
             if response.standing is Standing.ADMITTED:
@@ -159,16 +159,16 @@ async def _ask_all(
     return responses
 
 
-async def _is_outdated(admitted: JoinResponse, peers: Peers, urls: Sequence[str]) -> bool:
+async def _is_outdated(admitted: JoinResponse, request: JoinRequest, peers: Peers, urls: Sequence[str]) -> bool:
     """Any member offers an ID from `member add` without asking the leader, so that ID may since have been used or removed."""
 
-    def is_unclaimed(roster: Roster) -> bool:
-        return any(each.id == admitted.member and not each.name for each in roster.members)
+    def is_reserved(roster: Roster) -> bool:
+        return any(each.id == admitted.member and is_reserved_for(each, request) for each in roster.members)
 
     offered = decode_roster(admitted.roster)
-    if not is_unclaimed(offered):
+    if not is_reserved(offered):
         return False  # the leader has created it for this request
-    return not is_unclaimed(newest_roster(offered, await ask_each_member(peers, urls, _PROBE_S, QuietLog())))
+    return not is_reserved(newest_roster(offered, await ask_each_member(peers, urls, _PROBE_S, QuietLog())))
 
 
 async def _respond_as_member(admission: Admission, peers: Peers, link: Link) -> None:

@@ -126,7 +126,7 @@ async def find_place(config: NodeConfig, peers: Peers, log: Logger) -> Place:
         try:
             return await _unused_place(roster, initial, config.name)
         except ConfigError as mismatch:
-            if retries == _MISMATCH_RETRIES:
+            if retries == _MISMATCH_RETRIES or roster.applied is None:  # no roster replaces one without an index
                 raise
             log.info("join_delayed", reason=str(mismatch))
         retries += 1

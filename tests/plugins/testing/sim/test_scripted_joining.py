@@ -6,6 +6,7 @@ import pytest
 
 from trimaran.api import messages as pb
 from trimaran.runtime.base.config import ConfigError
+from trimaran.runtime.cluster.join import encode_roster
 from trimaran.runtime.node import NodeRemovedError
 from trimaran_testing.sim.links import peer_url
 from trimaran_testing.sim.script import scripted
@@ -43,7 +44,8 @@ def test_member_joins_although_a_follower_does_not_know_of_it():
 
 
 @pytest.mark.parametrize("auto_join", [False, True])
-def test_member_joins_although_a_follower_hangs(auto_join):
+def test_member_joins_although_a_follower_hangs(auto_join, monkeypatch):
+    monkeypatch.setattr("trimaran_autojoin.engine.ROUND_S", 1.0)  # as if the offer came late in its round
     with cluster_and_follower(auto_join=auto_join) as (cluster, paused):
         cluster.pause(paused)
         new = add(cluster, cluster.new_host(), ask_first=paused)
@@ -100,6 +102,31 @@ def test_member_that_gets_a_removed_id_from_the_only_reachable_follower_stops_la
         cluster.partition(new, lagging, seconds=10)
         cluster.launch(new)
         assert isinstance(cluster.wait_for_error(new), NodeRemovedError)
+
+
+def test_automatic_join_does_not_take_an_id_that_has_moved_to_another_url():
+    with cluster_and_follower(auto_join=True) as (cluster, lagging):
+        new = cluster.add_member(learner=True)
+        moved_id = new.id
+        cluster.hang_disk(lagging)
+        cluster.rpc("Cluster/MemberUpdate", pb.MemberUpdateRequest(ID=moved_id, peerURLs=[peer_url("elsewhere")]))
+        launch_while_only_one_responds(cluster, new, lagging)
+        assert_joins(cluster, new)
+        assert new.id != moved_id
+
+
+def test_list_from_an_earlier_release_admits_or_refuses_without_retries(monkeypatch):
+    def without_index(members, version, _applied):
+        return encode_roster(members, version)
+
+    monkeypatch.setattr("trimaran.runtime.cluster.exchange.encode_roster", without_index)
+    with cluster_and_follower() as (cluster, _):
+        new = add(cluster, cluster.new_host(), ask_first=cluster.leader())
+        cluster.start(new)
+        cluster.wipe(new)
+        cluster.launch(new)
+        assert "its data is missing" in str(cluster.wait_for_error(new))
+        assert not cluster.events(new, "join_delayed")
 
 
 def test_removed_member_is_refused_although_a_follower_lists_it():
