@@ -76,7 +76,7 @@ class Admission:
         if self._is_banned(request.name):
             return JoinResponse(Standing.RUNNING, _BANNED)
         for each in members.all():
-            # Such a member may count as a voter already, so no leader can be elected without it.
+            # A member from `member add` may count as a voter already, so no leader can be elected without it.
             if is_reserved_for(each, request):
                 return self._admitted(each.id)
         if not member.has_leader:
