@@ -59,13 +59,16 @@ trio.run(main)
 """
 
 
-#: The parts that every node imports, and their libraries.
-NEEDED = "parts maintenance metrics observers service_host snapshot support upkeep users"
+#: The parts, and their libraries.
+NEEDED = "parts snapshot support"
+#: The parts that are imported only on demand.
+OPTIONAL_PARTS = "autojoin callers frontend_host shared_log tasks"
 
 
 def test_kernel_runs_with_only_its_parts_memory_storage_and_raft(tmp_path):
     packages = {path.name for path in (REPOSITORY / "plugins").glob("*/trimaran_*")}
     blocked = sorted(packages - {f"trimaran_{name}" for name in (*NEEDED.split(), "memory", "raft")})
+    blocked += [f"trimaran_parts.{name}" for name in OPTIONAL_PARTS.split()]
     assert {"trimaran_etcd", "trimaran_sqlite", "trimaran_tcp", "trimaran_rbac"} < set(blocked)
     command = [sys.executable, "-c", PROGRAM, *blocked]
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=120, check=False)

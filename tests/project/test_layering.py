@@ -17,6 +17,12 @@ from trimaran.moved import current_name
 
 KERNEL = REPOSITORY / "kernel" / "trimaran"
 PLUGINS = {path.name: path for path in sorted((REPOSITORY / "plugins").glob("*/trimaran_*")) if path.is_dir()}
+#: The packages, but with each part of the node in place of trimaran_parts: a part has its own libraries.
+UNITS = {name: path for name, path in PLUGINS.items() if name != "trimaran_parts"} | {
+    f"trimaran_parts.{path.stem}": path
+    for path in sorted(PLUGINS["trimaran_parts"].glob("[!_]*"))
+    if path.suffix in ("", ".py")
+}
 
 #: Lowest first: a layer may import itself and those before it.
 LAYERS = ("api", "metrics", "order", "raft", "mvcc", "state", "member", "hooks", "disk", "runtime")
@@ -36,7 +42,7 @@ _FORMATS = "reads or writes the kernel's stored formats"
 _RELEASED = "only keeps released internals importable"
 #: The modules and packages that may use the kernel's internals, each with its reason.
 INSIDERS = {
-    **{name: _PART for name, path in PLUGINS.items() if path.parent.name == "parts"},
+    **{name: _PART for name in UNITS if name.startswith("trimaran_parts.")},
     "trimaran_support.self_signed": _PART,
     "trimaran_settings.preflight": "opens the plugins as a starting node does",
     "trimaran_testing.sim": "the simulator replaces the node's clock, threads and disk, and checks its internal state",
@@ -71,22 +77,22 @@ LIBRARIES = {
         "trimaran_console", "trimaran_etcd", "trimaran_host", "trimaran_nacl", "trimaran_policy", "trimaran_testing",
         "trimaran_tools",
     },
-    "trimaran_callers": {"trimaran_client"},
+    "trimaran_parts.callers": {"trimaran_client"},
     "trimaran_client": {"trimaran_backup", "trimaran_h2", "trimaran_settings", "trimaran_tools"},
     "trimaran_host": {"trimaran_client", "trimaran_etcd", "trimaran_settings"},
-    "trimaran_maintenance": {"trimaran_snapshot", "trimaran_upkeep"},
-    "trimaran_parts": {part.partition(".")[0] for part in PARTS},
-    "trimaran_service_host": {"trimaran_callers", "trimaran_client"},
-    "trimaran_settings": {"trimaran_frontend_host", "trimaran_parts"},
-    "trimaran_shared_log": {"trimaran_upkeep"},
-    "trimaran_tasks": {"trimaran_callers", "trimaran_client", "trimaran_maintenance"},
+    "trimaran_parts.maintenance": {"trimaran_snapshot", "trimaran_parts.upkeep"},
+    "trimaran_parts.assembly": {*PARTS, "trimaran_support"},
+    "trimaran_parts.service_host": {"trimaran_parts.callers", "trimaran_client"},
+    "trimaran_settings": {"trimaran_parts.assembly", "trimaran_parts.frontend_host"},
+    "trimaran_parts.shared_log": {"trimaran_parts.upkeep"},
+    "trimaran_parts.tasks": {"trimaran_parts.callers", "trimaran_client", "trimaran_parts.maintenance"},
     "trimaran_testing": {
-        "trimaran_backup", "trimaran_client", "trimaran_encrypted", "trimaran_etcd", "trimaran_settings", "trimaran_shared_log",
-        "trimaran_h2", "trimaran_tools",
+        "trimaran_backup", "trimaran_client", "trimaran_encrypted", "trimaran_etcd", "trimaran_settings",
+        "trimaran_h2", "trimaran_parts.shared_log", "trimaran_tools",
     },
     "trimaran_tools": {
-        "trimaran_encrypted", "trimaran_lmdb", "trimaran_parts", "trimaran_segments", "trimaran_service_host",
-        "trimaran_shared_log", "trimaran_snapshot", "trimaran_sqlite",
+        "trimaran_encrypted", "trimaran_lmdb", "trimaran_parts.assembly", "trimaran_segments", "trimaran_parts.service_host",
+        "trimaran_parts.shared_log", "trimaran_snapshot", "trimaran_sqlite",
     },
 }  # fmt: skip
 WORLD = {
@@ -107,8 +113,9 @@ def imports(path: Path) -> Iterator[str]:
 
 @cache
 def imported(folder: Path) -> list[tuple[Path, str]]:
-    """(file, name) for every import in the folder."""
-    found = [(path.relative_to(REPOSITORY), name) for path in sorted(folder.rglob("*.py")) for name in imports(path)]
+    """(file, name) for every import in the folder, or in a single file."""
+    files = sorted(folder.rglob("*.py")) if folder.is_dir() else [folder]
+    found = [(path.relative_to(REPOSITORY), name) for path in files for name in imports(path)]
     assert found, f"{folder} has no modules"
     return found
 
@@ -142,7 +149,7 @@ def test_pure_code_imports_no_io(folder: Path) -> None:
 
 @pytest.mark.parametrize("duty", ["auto_compaction", "corruption", "promotion", "reach", "space_alarm", "verdict"])
 def test_duty_imports_no_io(duty: str) -> None:
-    assert not [name for name in imports(PLUGINS["trimaran_upkeep"] / f"{duty}.py") if name.split(".")[0] in WORLD]
+    assert not [name for name in imports(UNITS["trimaran_parts.upkeep"] / f"{duty}.py") if name.split(".")[0] in WORLD]
 
 
 def test_client_takes_clocks_and_randomness_from_its_system() -> None:
@@ -194,31 +201,37 @@ def is_public(name: str) -> bool:
 def kernel_internals(package: str) -> list[tuple[str, str]]:
     """(module, name) for the package's imports from the kernel's layers that are not public."""
     return [
-        (module_of(path), name) for path, name in imported(PLUGINS[package]) if layer_of(name) and not is_public(name)
+        (module_of(path), name) for path, name in imported(UNITS[package]) if layer_of(name) and not is_public(name)
     ]
 
 
-@pytest.mark.parametrize("package", PLUGINS)
+@pytest.mark.parametrize("package", UNITS)
 def test_package_imports_internals_only_from_its_libraries(package: str) -> None:
-    others = PLUGINS.keys() - {package} - LIBRARIES.get(package, set())
-    found = imported(PLUGINS[package])
+    others = UNITS.keys() - {package} - LIBRARIES.get(package, set())
+    found = imported(UNITS[package])
     assert not [(path, name) for path, name in found if is_below(name, others) and not is_public(name)]
 
 
-@pytest.mark.parametrize("package", PLUGINS)
+@pytest.mark.parametrize("package", UNITS)
 def test_only_insiders_import_internals_of_the_kernel(package: str) -> None:
     assert not [(module, name) for module, name in kernel_internals(package) if not is_below(module, INSIDERS)]
 
 
 @pytest.mark.parametrize("insider", INSIDERS)
 def test_insider_needs_its_exemption(insider: str) -> None:
-    assert any(is_below(module, [insider]) for module, _ in kernel_internals(insider.partition(".")[0]))
+    package = next(unit for unit in UNITS if is_below(insider, [unit]))
+    assert any(is_below(module, [insider]) for module, _ in kernel_internals(package))
 
 
 def test_parts_are_those_that_the_kernel_loads() -> None:
-    assert ENTRY_POINTS["trimaran.kernel"] == {"parts": "trimaran_parts:PARTS"}
-    loaded = ["trimaran_parts", *(name for _, name in imported(PLUGINS["trimaran_parts"]))]
+    assert ENTRY_POINTS["trimaran.kernel"] == {"parts": "trimaran_parts.assembly:PARTS"}
+    loaded = ["trimaran_parts.assembly", *(name for _, name in imported(UNITS["trimaran_parts.assembly"]))]
     assert not [part for part in PARTS if not any(is_below(name, [part]) for name in loaded)]
+
+
+def test_map_of_the_parts_is_complete() -> None:
+    rows = re.findall(r"(?m)^(\w+)(?:\.py|/)  ", (PLUGINS["trimaran_parts"] / "__init__.py").read_text())
+    assert {f"trimaran_parts.{row}" for row in rows} == UNITS.keys() - PLUGINS.keys()
 
 
 def test_plugins_have_no_exemptions() -> None:

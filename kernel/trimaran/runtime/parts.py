@@ -1,6 +1,7 @@
 """The parts of a node: code outside the kernel that uses its internals, and cannot be replaced.
 
-trimaran_parts has the only instance of `Parts`. The kernel finds it by an entry point, so that it imports no other package.
+trimaran_parts.assembly has the only instance of `Parts`. The kernel finds it by an entry point, so that it imports no
+other package.
 """
 
 from __future__ import annotations

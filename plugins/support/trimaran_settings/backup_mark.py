@@ -11,7 +11,7 @@ from trimaran.hooks.log import Logger
 from trimaran.node import NodeConfig
 
 _FILE: Final = "trimaran.backup"
-#: Only a store that a program has created empty has this file (trimaran_upkeep/history_stage.py); a restored one lacks it.
+#: Only a store that a program has created empty has this file (trimaran_parts/upkeep/history_stage.py); a restored one lacks it.
 _BEGAN_EMPTY: Final = "trimaran.history"
 
 

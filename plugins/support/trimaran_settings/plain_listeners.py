@@ -10,7 +10,7 @@ from dataclasses import asdict
 from typing import Any, Final
 
 from trimaran.node import NodeConfig
-from trimaran_frontend_host.selection import selected_frontends
+from trimaran_parts.frontend_host.selection import selected_frontends
 
 #: A transport with another scheme may use the certificates.
 WITHOUT_TLS: Final = ("http:", "unix:", "tcp:", "nacl:")

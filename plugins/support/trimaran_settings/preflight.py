@@ -18,8 +18,8 @@ from trimaran.runtime.links.peers import Peers
 from trimaran.runtime.storage.identity import read_identity
 from trimaran.runtime.storage.stores import storage_plugins
 from trimaran.runtime.storage.wrappers import open_wrappers
-from trimaran_frontend_host.selection import Selected, selected_frontends
-from trimaran_parts import PARTS
+from trimaran_parts.assembly import PARTS
+from trimaran_parts.frontend_host.selection import Selected, selected_frontends
 from trimaran_support.temporary import temporary_folder
 
 _KINDS: Final = {kind.name: kind for kind in KINDS}

@@ -7,7 +7,7 @@ from typing import Any, Final, NamedTuple
 from trimaran.hooks.loader import KINDS, PluginError, Plugins, installed, make_options
 from trimaran.hooks.log import Logger
 from trimaran.node import ConfigError, NodeConfig, is_required_at_start, selected_plugins
-from trimaran_frontend_host.selection import selected_frontends
+from trimaran_parts.frontend_host.selection import selected_frontends
 from trimaran_settings.model import BACKUP
 from trimaran_settings.plain_listeners import WITHOUT_TLS, ignored_certificates
 from trimaran_settings.syntax import suggestion

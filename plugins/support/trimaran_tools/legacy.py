@@ -36,10 +36,10 @@ from trimaran.runtime.storage.stores import Stores
 from trimaran.state.auth import MEMBER
 from trimaran.state.entry import Kind
 from trimaran.state.kv import range_body
-from trimaran_parts import PARTS
-from trimaran_service_host.calls import HandlerCall, _Wakeup, hosted
-from trimaran_service_host.opening import open_services
-from trimaran_shared_log.start import SharedLogEngine
+from trimaran_parts.assembly import PARTS
+from trimaran_parts.service_host.calls import HandlerCall, _Wakeup, hosted
+from trimaran_parts.service_host.opening import open_services
+from trimaran_parts.shared_log.start import SharedLogEngine
 from trimaran_tools.legacy_requests import kv_methods, lease_methods, pipeline_of, served
 
 

@@ -25,7 +25,7 @@ from trimaran.state.auth_checks import check_needs
 from trimaran.state.entry import Kind
 from trimaran.state.leases import Lessor
 from trimaran.state.machine import ApplyResult
-from trimaran_parts import PARTS
+from trimaran_parts.assembly import PARTS
 
 R = TypeVar("R")
 

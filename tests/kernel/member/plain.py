@@ -27,9 +27,9 @@ from trimaran.state.machine import Machine
 from trimaran.state.membership import cluster_id, initial_members
 from trimaran_diagnostics.slow_log import SlowLogOptions
 from trimaran_memory.state import MemoryState
-from trimaran_parts import PARTS
-from trimaran_service_host.activity import NodeActivity
-from trimaran_service_host.host import serve_methods
+from trimaran_parts.assembly import PARTS
+from trimaran_parts.service_host.activity import NodeActivity
+from trimaran_parts.service_host.host import serve_methods
 
 M = TypeVar("M")
 

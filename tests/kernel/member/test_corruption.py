@@ -17,8 +17,8 @@ from trimaran.mvcc.revision import Revision
 from trimaran.mvcc.store import KeyValueHash
 from trimaran.state.entry import Kind
 from trimaran.state.version import Version
-from trimaran_upkeep.corruption import UNREACHABLE_S, Comparison, Outvoted, dissenters
-from trimaran_upkeep.verdict import Fingerprint, conclude, decode_fingerprint
+from trimaran_parts.upkeep.corruption import UNREACHABLE_S, Comparison, Outvoted, dissenters
+from trimaran_parts.upkeep.verdict import Fingerprint, conclude, decode_fingerprint
 
 ALARM = "/etcdserverpb.Maintenance/Alarm"
 PUT = "/etcdserverpb.KV/Put"

@@ -15,7 +15,7 @@ from trimaran.state.cluster_version import Step
 from trimaran.state.entry import Kind
 from trimaran.state.version import VERSIONS
 from trimaran_client import Client
-from trimaran_maintenance.times import TIMES_PATH
+from trimaran_parts.maintenance.times import TIMES_PATH
 
 
 class PlainBackend:

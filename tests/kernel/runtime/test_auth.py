@@ -16,9 +16,9 @@ from trimaran.hooks.loader import PluginError
 from trimaran.runtime.base.config import ConfigError, NodeConfig
 from trimaran.runtime.hosting.auth import AuthProviders, OpenedPlugins, token_setting
 from trimaran_client import open_node
+from trimaran_parts.users import SIGN_INS_MAX
+from trimaran_parts.users.passwords import THREADS, WAITING_MAX, PasswordChecks
 from trimaran_testing.recording import KeptLog
-from trimaran_users import SIGN_INS_MAX
-from trimaran_users.passwords import THREADS, WAITING_MAX, PasswordChecks
 
 
 class SlowPasswords:

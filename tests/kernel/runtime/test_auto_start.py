@@ -27,9 +27,9 @@ from trimaran.runtime.storage.stores import open_directory
 from trimaran.state.cluster_version import Step, encode_version
 from trimaran.state.entry import Kind
 from trimaran.state.version import Version
-from trimaran_autojoin import engine
-from trimaran_autojoin.admission import Admission, unproved_claim
-from trimaran_autojoin.protocol import JoinRequest, JoinResponse, Newcomer, Standing
+from trimaran_parts.autojoin import engine
+from trimaran_parts.autojoin.admission import Admission, unproved_claim
+from trimaran_parts.autojoin.protocol import JoinRequest, JoinResponse, Newcomer, Standing
 
 
 def settings(tmp_path, name="a", **changes):

@@ -1,5 +1,6 @@
 """A member does not start without its parts."""
 
+import subprocess
 import sys
 
 import pytest
@@ -18,8 +19,13 @@ async def start(data_dir):
 
 def test_missing_part_is_refused_before_the_data_directory_is_created(tmp_path, monkeypatch):
     trio.run(start, tmp_path / "complete")
-    monkeypatch.delitem(sys.modules, "trimaran_parts")
-    monkeypatch.setitem(sys.modules, "trimaran_users.passwords", None)
-    with pytest.raises(PluginError, match=r"trimaran_users\.passwords"):
+    monkeypatch.delitem(sys.modules, "trimaran_parts.assembly")
+    monkeypatch.setitem(sys.modules, "trimaran_parts.users.passwords", None)
+    with pytest.raises(PluginError, match=r"trimaran_parts\.users\.passwords"):
         trio.run(start, tmp_path / "data")
     assert not (tmp_path / "data").exists()
+
+
+def test_entry_point_of_an_older_editable_install_still_loads():
+    code = "import trimaran, pkgutil; print(type(pkgutil.resolve_name('trimaran_parts:PARTS')).__name__)"
+    assert subprocess.check_output([sys.executable, "-c", code], text=True) == "Parts\n"

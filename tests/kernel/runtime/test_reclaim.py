@@ -17,7 +17,7 @@ from trimaran.runtime.base.jobs import StoreJobs
 from trimaran.runtime.node import NodeError, open_node
 from trimaran.runtime.storage.spool import Spool
 from trimaran.runtime.storage.stores import StoreWork
-from trimaran_upkeep.reclaim import DEFRAGMENT_USED_BYTES_MAX, Reclaimer
+from trimaran_parts.upkeep.reclaim import DEFRAGMENT_USED_BYTES_MAX, Reclaimer
 
 MB = 1_000_000
 

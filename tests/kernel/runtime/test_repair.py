@@ -26,10 +26,10 @@ from trimaran.state.entry import Kind
 from trimaran.state.version import VERSIONS
 from trimaran_encrypted.cipher import new_key
 from trimaran_encrypted.key_file import KeyFile, write_key_file
+from trimaran_parts.upkeep.corruption import CorruptionCheck
+from trimaran_parts.upkeep.repair_policy import HISTORY, KEPT, delay_s
 from trimaran_testing.cluster import open_cluster
 from trimaran_testing.recording import KeptLog
-from trimaran_upkeep.corruption import CorruptionCheck
-from trimaran_upkeep.repair_policy import HISTORY, KEPT, delay_s
 
 FAST = {"heartbeat_interval_s": 0.05, "election_timeout_s": 0.5, "storage": "sqlite"}
 VALUE = b"balance=100"
@@ -370,7 +370,7 @@ async def test_damaged_files_are_deleted_if_the_disk_is_nearly_full(tmp_path, mo
     async with filled(tmp_path) as cluster:
         await cluster.stop("m2")
         overwrite(tmp_path / "m2")
-        monkeypatch.setattr("trimaran_upkeep.repair_policy.RESERVE_BYTES", 1 << 60)
+        monkeypatch.setattr("trimaran_parts.upkeep.repair_policy.RESERVE_BYTES", 1 << 60)
         await cluster.start("m2")
         assert (await value_at(cluster, "m2"), (tmp_path / "m2" / KEPT).exists()) == (VALUE, False)
 

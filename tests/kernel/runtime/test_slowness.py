@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from trimaran_metrics.slowness import QUIET_S, Slowness
+from trimaran_parts.metrics.slowness import QUIET_S, Slowness
 
 
 class Log:

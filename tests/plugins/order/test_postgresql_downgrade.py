@@ -8,7 +8,7 @@ from trimaran.hooks.order import AwayError
 from trimaran.state import meta
 from trimaran.state.cluster_version import VERSION_KEY, decode_version
 from trimaran.state.version import VERSIONS
-from trimaran_shared_log import core, downgrade
+from trimaran_parts.shared_log import core, downgrade
 
 pytestmark = pytest.mark.long
 

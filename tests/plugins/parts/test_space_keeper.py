@@ -15,7 +15,7 @@ from trimaran.member.waits import later
 from trimaran.runtime import node as runtime
 from trimaran.runtime.base.waiting import wait_for
 from trimaran_client.embedded.opening import client_of, make_config
-from trimaran_upkeep import history_policy, history_stage
+from trimaran_parts.upkeep import history_policy, history_stage
 
 pytestmark = pytest.mark.anyio
 

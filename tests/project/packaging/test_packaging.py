@@ -28,14 +28,13 @@ def test_every_package_is_an_entry_point_or_a_library() -> None:
         for group in PROJECT["project"]["entry-points"].values()
         for target in group.values()
     }
-    parts = "autojoin callers frontend_host maintenance metrics observers service_host shared_log support tasks upkeep users"
     libraries = {
-        *(f"trimaran_{part}" for part in parts.split()),
         "trimaran_client",
         "trimaran_h2",
         "trimaran_host",
         "trimaran_settings",
         "trimaran_snapshot",
+        "trimaran_support",
         "trimaran_testing",
         "trimaran_tools",
     }

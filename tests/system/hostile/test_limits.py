@@ -57,8 +57,8 @@ from trimaran_etcd.options import EtcdOptions
 from trimaran_h2 import frames as f
 from trimaran_h2.frames import ErrorCode, frame
 from trimaran_h2.headers import REMEMBERED_BYTES_MAX, REMEMBERED_MAX
+from trimaran_parts.users import passwords, token_lookup
 from trimaran_support import sockets
-from trimaran_users import passwords, token_lookup
 
 LIMITS, COMMON, OPTIONS = Limits(), SharedLimits(), EtcdOptions()
 TOO_MANY = (8, "etcdserver: too many requests")

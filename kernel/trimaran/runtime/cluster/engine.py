@@ -1,7 +1,7 @@
 """The runtime's side of the two ways to replicate entries, behind one interface.
 
 An engine starts a member and connects it to the others. The one for a consensus is in start.py. The one for a shared log
-is outside the kernel, in trimaran_shared_log. member/parts/replication.py has the member's side.
+is outside the kernel, in trimaran_parts.shared_log. member/parts/replication.py has the member's side.
 """
 
 from __future__ import annotations

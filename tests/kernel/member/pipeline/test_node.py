@@ -27,7 +27,7 @@ from trimaran.hooks.policy import (
     gauge,
 )
 from trimaran.runtime.hosting import policy
-from trimaran_observers import observers
+from trimaran_parts import observers
 from trimaran_testing.cluster import open_cluster
 
 WAIT_S = 30

@@ -12,7 +12,7 @@ from trimaran.member.access.authorizers import Link
 from trimaran.member.pipeline.admission import Check
 from trimaran.member.pipeline.pipeline import PolicyPlugins
 from trimaran_diagnostics.slow_log import BURST, REFILL_S, SlowLog, SlowLogOptions
-from trimaran_metrics.slowness import Slowness
+from trimaran_parts.metrics.slowness import Slowness
 
 PUT, RANGE = "/etcdserverpb.KV/Put", "/etcdserverpb.KV/Range"
 WRITE = pb.PutRequest(key=b"/app/k", value=b"secret value")

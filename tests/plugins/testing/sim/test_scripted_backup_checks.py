@@ -3,9 +3,9 @@
 import pytest
 
 from trimaran.api.errors import ApiError
+from trimaran_parts.upkeep import corruption
 from trimaran_testing.sim.plan_types import SHARED_LOG, Fault
 from trimaran_testing.sim.script import scripted
-from trimaran_upkeep import corruption
 
 BACKUP = {"backup": True, "corrupt_check_time_s": 3600.0}
 

@@ -4,10 +4,10 @@ import pytest
 
 from trimaran.disk.space import NoSpaceError
 from trimaran_client.requests import Put
-from trimaran_shared_log.core import SnapshotPace
+from trimaran_parts.shared_log.core import SnapshotPace
+from trimaran_parts.upkeep import repair_policy
 from trimaran_testing.sim.plan_types import SHARED_LOG, Features
 from trimaran_testing.sim.script import scripted
-from trimaran_upkeep import repair_policy
 
 CACHED = Features(state_cache=True)
 

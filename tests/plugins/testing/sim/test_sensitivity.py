@@ -84,7 +84,7 @@ BUGS = [
     (
         Mutation(
             "an observer misses events",
-            "trimaran_observers.observers:ObserverQueue.add",
+            "trimaran_parts.observers:ObserverQueue.add",
             "self._is_full() and",
             "self._added % 9 == 8 and",
         ),
@@ -118,7 +118,7 @@ BUGS = [
     ),
     (
         Mutation(
-            "the majority is blamed", "trimaran_upkeep.verdict:conclude", "member not in group", "member in group"
+            "the majority is blamed", "trimaran_parts.upkeep.verdict:conclude", "member not in group", "member in group"
         ),
         lambda plan: has(plan, "divergence"),
         "only damage is repaired",

@@ -1,1 +1,0 @@
-"""The host of observer plugins, a part of the node."""

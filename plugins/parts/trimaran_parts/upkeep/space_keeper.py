@@ -1,0 +1,234 @@
+"""Does for an embedded store what an operator would: drops history, and makes a full store writable again.
+
+It is idle, or in a round. A round begins when history_policy.py asks for a compaction, or when a write is held because it
+does not fit (member/parts/proposals.py). It measures the store and takes the first step that applies, until none does:
+
+    1. clear the NOSPACE alarm, if the write fits      4. defragment a full store that has dropped much
+    2. wait for a compaction that is in progress       5. refuse the write
+    3. compact
+
+A member that is not alone only warns: the history belongs to the other members too.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from trimaran.api.errors import ApiError, Compacted
+from trimaran.api.messages import AlarmType
+from trimaran.member.base.condition import Use
+from trimaran.member.base.config import AutoCompactionMode
+from trimaran.member.base.steps import Resume, Steps, run
+from trimaran.member.member import Member
+from trimaran.runtime.storage.stores import Stores, StoreWork
+from trimaran_parts.upkeep import space_alarm
+from trimaran_parts.upkeep.auto_compaction import awaits_watches, compact
+from trimaran_parts.upkeep.history_policy import Stage, history_to_keep, needs_warning
+from trimaran_parts.upkeep.history_stage import StageFile
+from trimaran_parts.upkeep.space_usage import (
+    RETENTION_ADVICE,
+    advice_when_full,
+    live_bytes_min,
+    revision_keeping,
+    tombstone_bytes,
+    usage_of,
+)
+
+#: A defragmentation rewrites the whole store, so compactions must have removed this share of its records before.
+_DEFRAGMENT_SHARE: Final = 1 / 16
+_RETRY_S: Final = 10.0
+#: After a takeover, a quiet watch has to read at most this much of the history.
+_POSITIONS_S: Final = 1.0
+
+
+class SpaceKeeper:
+    """Implements runtime.parts.SpaceKeeper and member.parts.proposals.SpaceMaker."""
+
+    def __init__(self, member: Member, stores: Stores, work: StoreWork) -> None:
+        self._member = member
+        self._work = work
+        self._file = StageFile(member, stores)
+        #: The callbacks that wait for the end of the round; None while idle.
+        self._round: list[Resume] | None = None
+        #: The last compaction whose result has been saved and measured.
+        self._measured_revision = member.store.finished_compact_revision
+        self._has_warned = False
+        self._retry_at = member.timers.now
+        #: The number of compacted records when the store last had space, or was defragmented.
+        self._packed_at = 0
+        #: The last compaction that was at the current revision, and the size of the tombstones that it had to keep.
+        self._pinned_revision = self._pinned_bytes = 0
+
+    def start(self) -> None:
+        member = self._member
+        if self._file.stage is Stage.BOUNDED and (member.config.has_retention or not self._is_responsible):
+            self._file.change(Stage.GROWING)  # a later run without the setting must not drop what this one keeps
+        if member.config.is_embedded:
+            member.proposals.space = self
+            member.store.compacts_in_order = member.is_alone
+            member.timers.call_after(0.0, self._tick)
+            self._report_positions()
+
+    def _report_positions(self) -> None:
+        self._member.hub.report_positions()
+        self._member.timers.call_after(_POSITIONS_S, self._report_positions)
+
+    @property
+    def _is_responsible(self) -> bool:
+        member = self._member
+        return member.config.is_embedded and member.is_alone and member.allows(Use.OWN_WRITE)
+
+    @property
+    def _is_compacting(self) -> bool:
+        return self._measured_revision < self._member.store.compact_revision
+
+    def _tick(self) -> None:
+        if self._member.stopped is None:
+            self._member.timers.call_after(0.0, self._tick)
+            self.check()
+
+    def check(self) -> None:
+        member = self._member
+        self._warn()
+        if self._file.stage is Stage.BOUNDED and member.machine.version.target is not None:
+            self._file.change(Stage.GROWING)  # the older release keeps all history
+        is_ready = self._is_responsible and member.is_current and member.timers.now >= self._retry_at
+        if is_ready and (self._is_compacting or self._revision_due() or self._is_defragmentation_due):
+            self.make_space()
+
+    def when_idle(self, resume: Resume) -> None:
+        self._warn()
+        if self._is_responsible and self._is_compacting:
+            self.make_space()
+        if self._round is None or awaits_watches(self._member):  # they cannot resume until the store is open
+            resume(None)
+        else:
+            self._round.append(resume)
+
+    def _warn(self) -> None:
+        member = self._member
+        if self._has_warned or member.config.has_retention:
+            return
+        if needs_warning(self._file.stage if member.is_alone else Stage.INHERITED, usage := usage_of(member)):
+            self._has_warned = True
+            outlook = "the oldest will be dropped before they fill" if member.is_alone else "may fill"
+            reason = f"old versions slow down opening, and {outlook} the quota"
+            member.host.warn(
+                "history_large", old_versions=usage.old_versions, reason=reason, next_step=RETENTION_ADVICE
+            )
+
+    def counted_bytes(self) -> int:
+        """A compaction keeps the tombstones of its own revision. They must not block the write that makes them removable."""
+        member = self._member
+        return member.used_bytes - (self._pinned_bytes if self._pinned_revision == member.store.revision else 0)
+
+    def advice(self) -> str:
+        return advice_when_full(self._member)
+
+    # A round.
+
+    def make_space(self) -> None:
+        if self._round is None:
+            self._round = []
+            run(self._run_round(self._round))
+
+    def _run_round(self, waiting: list[Resume]) -> Steps:
+        member = self._member
+        try:
+            while self._is_responsible and (yield from self._step()):
+                pass
+        except ApiError as error:
+            self._retry_at = member.timers.now + _RETRY_S
+            if member.stopped is None:
+                member.host.warn("space_not_freed", error=error.text, retry_s=_RETRY_S)
+        member.proposals.refuse_held()
+        self._round = None
+        member.host.wake()
+        for resume in waiting:
+            resume(None)
+
+    def _step(self) -> Steps:
+        """Returns whether another step may apply. Raises ApiError."""
+        member = self._member
+        finished_revision = member.store.finished_compact_revision
+        if (error := (yield self._work.measure)) is not None:
+            raise ApiError(f"the store cannot be measured: {error}")
+        if not self._is_responsible:
+            return False
+        self._measured_revision = finished_revision
+        if self._pinned_revision != finished_revision == member.store.revision:
+            self._pinned_revision, self._pinned_bytes = finished_revision, tombstone_bytes(member)
+        if self._has_space:
+            self._packed_at = member.metrics.compacted_records
+        if self._may_clear_alarm:
+            for _, owner in member.machine.alarms.active(AlarmType.NOSPACE):
+                if (error := (yield from space_alarm.clear(member, owner))) is not None:
+                    raise error
+        elif self._is_compacting:
+            yield member.next_turn
+        elif revision := self._revision_due():
+            yield from self._compact(revision)
+        elif self._is_defragmentation_due:
+            self._packed_at = member.metrics.compacted_records
+            if (error := (yield self._work.defragment_state)) is not None:
+                raise ApiError(f"the store cannot be defragmented: {error}")
+        else:
+            return False
+        return True
+
+    @property
+    def _has_space(self) -> bool:
+        """For the held write, if there is one."""
+        member = self._member
+        if write_bytes := member.proposals.held_bytes:
+            return not 0 < member.config.quota_bytes <= self.counted_bytes() + write_bytes
+        return space_alarm.has_space(member)
+
+    @property
+    def _may_clear_alarm(self) -> bool:
+        return self._member.machine.alarms.no_space and space_alarm.is_automatic(self._member) and self._has_space
+
+    @property
+    def _is_defragmentation_due(self) -> bool:
+        """Removing records frees only the pages that become nearly empty."""
+        member = self._member
+        is_full = bool(member.machine.alarms.no_space or member.proposals.held_bytes) and not self._has_space
+        dropped = member.metrics.compacted_records - self._packed_at
+        return is_full and member.config.auto_defragment and dropped > _DEFRAGMENT_SHARE * len(member.store.index.live)
+
+    @property
+    def _wanted_bytes(self) -> int:
+        """The size of the held write; 0 if it would be refused even without any history."""
+        member, write_bytes = self._member, self._member.proposals.held_bytes
+        is_alarm_kept = member.machine.alarms.no_space and not space_alarm.is_automatic(member)
+        return (
+            0 if is_alarm_kept or 0 < member.config.quota_bytes <= live_bytes_min(member) + write_bytes else write_bytes
+        )
+
+    def _revision_due(self) -> int:
+        """The revision to compact at; 0 for none."""
+        member, config, store = self._member, self._member.config, self._member.store
+        usage, write_bytes, revision = usage_of(member), self._wanted_bytes, 0
+        if config.has_retention:
+            counts_revisions = config.auto_compaction_mode is AutoCompactionMode.REVISION and not config.keeps_history
+            if counts_revisions and usage.blocks(write_bytes):  # the regular check may be five minutes away
+                revision = store.revision - int(config.auto_compaction_retention)
+        elif kept := history_to_keep(self._file.stage, usage, write_bytes):
+            revision = revision_keeping(member, usage, kept)
+            if revision <= max(0, store.compact_revision) and usage.blocks(write_bytes) and store.index.older:
+                revision = store.revision  # the estimate omits the tombstones at the last compaction's revision
+        return revision if revision > max(0, store.compact_revision) else 0
+
+    def _compact(self, revision: int) -> Steps:
+        member = self._member
+        self._warn()
+        member.store.unhashed_revision = revision  # there is no other member to compare the hash with
+        outcome = yield from compact(member, revision)
+        if isinstance(outcome.error, Compacted):  # a client was faster
+            return
+        if outcome.error is not None:
+            raise outcome.error
+        if not member.config.has_retention and self._file.stage is not Stage.BOUNDED:
+            member.host.warn("history_dropped", before_revision=revision, next_step=RETENTION_ADVICE)
+            if self._file.stage is Stage.GROWING:
+                self._file.change(Stage.BOUNDED)
