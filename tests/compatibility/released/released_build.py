@@ -11,7 +11,7 @@ from tests.build import REPOSITORY, import_dirs
 from tests.servers import require_tool
 
 #: The commit of each release, oldest first. CHANGELOG.md has their versions.
-RELEASES = ["81089b5", "5aff342", "401bb02", "8697483", "43178cb", "e6e00c6", "2e27791", "150a9ec"]
+RELEASES = ["81089b5", "5aff342", "401bb02", "8697483", "43178cb", "e6e00c6", "2e27791", "150a9ec", "74990f9"]
 #: The releases before 0.6 had no periodic or delayed jobs.
 WITHOUT_SHARED_SAMPLE = RELEASES[: RELEASES.index("2e27791") + 1]
 
