@@ -1,6 +1,6 @@
 """`python -m tests.compiled [PYTEST ARGUMENTS]`: build the compiled wheel, as `pip install` does, and test it.
 
-Without arguments, it runs the quick tier.
+Without arguments, it runs the README's tests.
 """
 
 from __future__ import annotations

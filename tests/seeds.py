@@ -8,6 +8,7 @@ from random import Random
 import pytest
 
 SEED_VARIABLE = "TRIMARAN_FAULT_SEED"
+LANDING_SEED = "1"
 
 
 def seeds(quick: int, count: int) -> list[object]:

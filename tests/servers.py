@@ -30,6 +30,7 @@ import pytest
 from tests.build import IMPORT_DIRS as IMPORT_DIRS
 from tests.build import REPOSITORY as REPOSITORY
 from tests.build import python_path
+from tests.fork_server import Forked, ForkServer
 
 #: If this is set to the DSN of a PostgreSQL, each trimaran keeps its entries there, in a schema of its own.
 DSN_VARIABLE = "TEST_ORDER_DSN"
@@ -53,6 +54,7 @@ _any_port = random.SystemRandom()
 _ports_given: set[int] = set()
 
 _running: list[Server] = []
+_fork_server: ForkServer | None = None
 
 #: The parameter of a fixture that also runs tests against a real etcd.
 ETCD = pytest.param("etcd", marks=pytest.mark.long)
@@ -120,7 +122,9 @@ class Server:
     environment: dict[str, str] = field(default_factory=dict)
     #: The port of --listen-client-http-urls, if there is one.
     http_port: int | None = None
-    process: subprocess.Popen[bytes] | None = field(default=None, init=False)
+    #: Whether it may be forked from a process that has imported trimaran (fork_server.py).
+    may_fork: bool = False
+    process: subprocess.Popen[bytes] | Forked | None = field(default=None, init=False)
 
     @property
     def address(self) -> str:
@@ -217,14 +221,29 @@ class Server:
         return f"{self.kind} at {self.url} {what}\n{' '.join(self.command)}\n{self.log_tail()}"
 
 
-def spawn(server: Server) -> subprocess.Popen[bytes]:
+@contextlib.contextmanager
+def forking() -> Iterator[None]:
+    """In this block, lone trimaran servers are forked. Only on Linux, because macOS's libraries do not survive a fork."""
+    global _fork_server
+    with contextlib.closing(ForkServer(child_environment())) as forks:
+        _fork_server = forks if sys.platform == "linux" else None
+        try:
+            yield
+        finally:
+            _fork_server = None
+
+
+def spawn(server: Server) -> subprocess.Popen[bytes] | Forked:
+    environment = child_environment() | server.environment
+    if server.may_fork and _fork_server is not None and _fork_server.can_run(server.command, environment):
+        return _fork_server.run(server.command, server.directory, server.log_path)
     with server.log_path.open("ab") as log:
         return subprocess.Popen(
             server.command,
             stdout=log,
             stderr=subprocess.STDOUT,
             stdin=subprocess.DEVNULL,
-            env=child_environment() | server.environment,
+            env=environment,
             cwd=server.directory,
         )
 
@@ -247,15 +266,19 @@ def etcd(directory: Path, *flags: str, program: str | None = None) -> Server:
     return Server("etcd", [*command, *flags], url, directory)
 
 
-def trimaran(directory: Path, *flags: str, tls: ssl.SSLContext | None = None) -> Server:
-    """Describe a trimaran member (not started), run from the build under test by the interpreter that runs the tests."""
+def trimaran(directory: Path, *flags: str, tls: ssl.SSLContext | None = None, may_fork: bool = True) -> Server:
+    """Describe a trimaran member (not started), run from the build under test by the interpreter that runs the tests.
+
+    Pass `may_fork=False` if the test examines the server's memory or imports, needs a new hash seed, or sets resource limits,
+    a umask or a signal mask for the server to inherit.
+    """
     url = f"{'http' if tls is None else 'https'}://127.0.0.1:{free_port()}"
     command = [sys.executable, "-m", "trimaran", "serve", *_common(directory, url)]
     command += ["--listen-peer-urls", "http://127.0.0.1:0"]
     if dsn := os.environ.get(DSN_VARIABLE):
         schema = hashlib.sha256(str(directory).encode()).hexdigest()[:16]
         command += ["--order", "postgresql", "--order-option", f"dsn={dsn}", "--order-option", f"schema={schema}"]
-    return Server("trimaran", [*command, *flags], url, directory, tls)
+    return Server("trimaran", [*command, *flags], url, directory, tls, may_fork=may_fork)
 
 
 def running_server_logs() -> set[Path]:

@@ -19,9 +19,7 @@ RUNS = [[*WORKERS, "@tests/quick.txt"], [*WORKERS, "-p", "tests.platforms.macos"
 
 
 def pytest_collection_modifyitems(items):
-    from tests.tiers import is_contract
-
-    items[:] = filter(is_contract, items)
+    items[:] = [item for item in items if item.function.__module__.startswith("trimaran_testing.")]
 
 
 def main(arguments):

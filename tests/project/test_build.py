@@ -38,8 +38,10 @@ def test_a_child_process_imports_the_expected_build(tmp_path: Path) -> None:
     assert_is_under_test(subprocess.check_output([sys.executable, "-c", code], text=True, cwd=tmp_path))
 
 
-def test_a_server_runs_the_expected_build(tmp_path: Path) -> None:
-    with servers.running(servers.trimaran(tmp_path)) as server, trimaran.connect_blocking(server.url) as client:
+@pytest.mark.parametrize("may_fork", [False, True])
+def test_a_server_runs_the_expected_build(may_fork: bool, tmp_path: Path) -> None:
+    server = servers.trimaran(tmp_path, may_fork=may_fork)
+    with servers.running(server), trimaran.connect_blocking(server.url) as client:
         client.put("key", b"value")
         assert client.get("key").value == b"value"
     events = map(json.loads, server.log_path.read_text().splitlines())

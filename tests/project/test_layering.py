@@ -16,7 +16,7 @@ from tests.public import public_names
 from trimaran.moved import current_name
 
 KERNEL = REPOSITORY / "kernel" / "trimaran"
-PLUGINS = {path.name: path for path in sorted((REPOSITORY / "plugins").glob("*/trimaran_*")) if path.is_dir()}
+PLUGINS = {path.parent.name: path.parent for path in sorted(REPOSITORY.glob("plugins/*/trimaran_*/__init__.py"))}
 #: The packages, but with each part of the node in place of trimaran_parts: a part has its own libraries.
 UNITS = {name: path for name, path in PLUGINS.items() if name != "trimaran_parts"} | {
     f"trimaran_parts.{path.stem}": path

@@ -1,17 +1,15 @@
 """The servers and async libraries that the client's tests run over.
 
 Each test runs over each end (ends.py) and under each async library. Of the four pairs of a server and a library, two
-are left out, which halves the time: a bug under one library shows with either server. TRIMARAN_ALL_ENDS=1 runs them
-all. The quick run has each test once, over a server or embedded in turn.
+are left out, which halves the time: a bug under one library shows with either server. TRIMARAN_ALL_ENDS=1 runs them all.
 """
 
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
 from pathlib import Path
 from uuid import uuid4
-from zlib import crc32
 
 import pytest
 
@@ -21,30 +19,15 @@ from tests.servers import ETCD, etcd, require_tool, running, trimaran
 
 _HERE = Path(__file__).parent
 _LEFT_OUT = {("asyncio", "trimaran"), ("trio", "etcd")}
-_QUICK = (("trio", "trimaran"), ("asyncio", "embedded"))
 #: Fixtures whose parameter is the kind of server.
 _ENDS = ("end", "own_end", "server", "secure")
 
 
-@pytest.hookimpl(tryfirst=True)  # before pytest selects tests by marks
-def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    here = [item for item in items if _HERE in item.path.parents and _pair(item) is not None]
-    pairs = {(_function(item), _pair(item)) for item in here}
-    for item in here:
-        quick = [pair for pair in _QUICK if (_function(item), pair) in pairs]
-        if quick and _pair(item) != quick[crc32(_function(item).encode()) % len(quick)]:
-            item.add_marker(pytest.mark.long)
-    if os.environ.get("TRIMARAN_ALL_ENDS"):
-        return
-    left_out = [item for item in items if _HERE in item.path.parents and _pair(item) in _LEFT_OUT]
-    if left_out:
-        config.hook.pytest_deselected(items=left_out)
-        chosen = set(left_out)
-        items[:] = [item for item in items if item not in chosen]
-
-
-def _function(item: pytest.Item) -> str:
-    return item.nodeid.partition("[")[0]
+@pytest.hookimpl(wrapper=True, tryfirst=True)  # before tests/selection.py assigns cases to parts
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> Generator[None, None, None]:
+    if not os.environ.get("TRIMARAN_ALL_ENDS"):
+        items[:] = [item for item in items if _HERE not in item.path.parents or _pair(item) not in _LEFT_OUT]
+    return (yield)
 
 
 def _pair(item: pytest.Item) -> tuple[str, str] | None:
@@ -73,7 +56,7 @@ def anyio_backend(request: pytest.FixtureRequest) -> str:
     return str(request.param)
 
 
-@pytest.fixture(params=["embedded", "trimaran", ETCD])
+@pytest.fixture(params=["trimaran", "embedded", ETCD])  # every landing runs the first case of a promised test
 def end(request: pytest.FixtureRequest, tmp_path: Path) -> End:
     kind = str(request.param)
     url = "" if kind == "embedded" else request.getfixturevalue(f"{kind}_url")

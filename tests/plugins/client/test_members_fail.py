@@ -25,7 +25,7 @@ from trimaran import Key, Put
 from trimaran.api.errors import ApiError
 from trimaran_client import Client
 
-pytestmark = [pytest.mark.long, pytest.mark.anyio]
+pytestmark = [pytest.mark.long, pytest.mark.cluster, pytest.mark.anyio]
 
 
 @pytest.fixture

@@ -19,7 +19,7 @@ from tests.servers import REPOSITORY, require_tool
 from tests.system.cluster.harness import wait_for
 from trimaran import open_store_blocking
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.cluster]
 _, PYTHON, *_ = re.findall(r"```\w+\n(.*?)```", (REPOSITORY / "docs/compose.md").read_text(), re.DOTALL)
 
 

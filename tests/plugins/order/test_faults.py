@@ -23,7 +23,7 @@ from trimaran.api.errors import HistoryLost
 from trimaran_client import wire
 from trimaran_client.requests import WatchFrom
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.cluster]
 
 SEED = fault_seed()
 

@@ -14,7 +14,7 @@ from tests.servers import Server, child_environment, running, trimaran
 from tests.system.cluster.client import Client
 from tests.system.cluster.harness import wait_for
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.cluster]
 
 
 def order(postgres: Postgres, schema: str) -> list[str]:

@@ -23,7 +23,7 @@ from trimaran_encrypted.key_file import KeyFile, write_key_file
 from trimaran_postgresql import schema
 from trimaran_postgresql.chain import add_chain
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.cluster]
 
 
 def append_unchained(postgres: Postgres, name: str, *marks: int) -> None:

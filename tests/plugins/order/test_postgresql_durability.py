@@ -11,7 +11,7 @@ from tests.plugins.order.server import Postgres, absent_standby, answer, opened,
 from tests.system.cluster.harness import wait_for
 from trimaran.hooks.order import AwayError, Position
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.cluster]
 
 WAITING = "FROM pg_stat_activity WHERE wait_event = 'SyncRep'"
 #: Settings with which a session would neither wait for the standby nor learn that a wait was cancelled.

@@ -15,7 +15,7 @@ from tests.system.cluster.harness import wait_for
 from trimaran.hooks.order import AwayError, Position
 from trimaran_postgresql import deadline, schema, servers
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.cluster]
 
 SHORT_S = 4.0
 

@@ -12,7 +12,7 @@ from tests.system.cluster.harness import cluster_of, events, wait_for
 from trimaran_encrypted.cipher import new_key
 from trimaran_encrypted.key_file import KeyFile, write_key_file
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.cluster]
 
 TABLES = ("head", "batches", "snapshots", "snapshot_parts")
 

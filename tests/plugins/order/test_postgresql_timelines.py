@@ -24,7 +24,7 @@ from trimaran.hooks.order import AwayError, Position, SharedLogOptions
 from trimaran_postgresql import PostgresqlOptions, open_log, servers
 from trimaran_testing.recording import KeptLog
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.cluster]
 
 OUTDATED = "is a primary on timeline 1, but this member has seen timeline 2 .* stop the old primary"
 CALLS = [

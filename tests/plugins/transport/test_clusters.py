@@ -138,6 +138,7 @@ def test_a_key_is_rotated_while_the_cluster_stays_available(tmp_path: Path) -> N
 
 
 @pytest.mark.long
+@pytest.mark.cluster
 @pytest.mark.parametrize("scheme", ["http", "https", "nacl"])
 def test_members_accept_from_peers_what_their_own_limits_refuse(scheme: str, tmp_path: Path) -> None:
     """m2 gets the transaction in a message, and m3 in a snapshot."""

@@ -12,7 +12,7 @@ from tests.build import IMPORT_DIRS, REPOSITORY
 from trimaran.hooks.loader import KINDS, PluginKind, Plugins
 
 PROJECT = tomllib.loads((REPOSITORY / "pyproject.toml").read_text())
-PACKAGES = sorted(path for path in (REPOSITORY / "plugins").glob("*/trimaran_*") if path.is_dir())
+PACKAGES = sorted(path.parent for path in REPOSITORY.glob("plugins/*/trimaran_*/__init__.py"))
 KERNEL = sorted(path for path in (REPOSITORY / "kernel").glob("trimaran*") if path.is_dir())
 
 

@@ -12,7 +12,7 @@ from tests.servers import ETCDCTL_ENV, require_tool
 from tests.system.cluster.harness import Cluster, cluster_of
 from trimaran.api import messages as pb
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.cluster]
 
 ROOT = "--user=root:pw"
 

@@ -16,7 +16,7 @@ from tests.system.cluster.client import Client
 from tests.system.cluster.harness import cluster_of, events, wait_for
 from tests.system.cluster.history import eventually
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.cluster]
 
 AUTO = ("--initial-cluster-state", "auto", "--heartbeat-interval", "50", "--election-timeout", "500")
 

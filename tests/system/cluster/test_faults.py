@@ -19,7 +19,7 @@ from tests.system.cluster.harness import Cluster, cluster_of
 from tests.system.cluster.history import Load
 from tests.system.cluster.nemeses import NEMESES, SOME, Nemesis
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.cluster]
 
 SEED = fault_seed()
 ROUNDS = int(os.environ.get("TRIMARAN_FAULT_ROUNDS", "2"))

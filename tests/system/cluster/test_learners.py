@@ -6,7 +6,7 @@ import pytest
 
 from tests.system.cluster.harness import Cluster, cluster_of, events, wait_for
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.cluster]
 
 
 def is_learner(cluster: Cluster, name: str) -> bool:

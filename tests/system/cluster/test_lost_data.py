@@ -13,7 +13,7 @@ from trimaran.state.membership import cluster_id
 from trimaran_tools.restore import run_restore
 from trimaran_tools.state_digest import StateDigest
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.cluster]
 
 REMEDY = "remove it (`member remove`) if it is still listed, add it again (`member add`)"
 

@@ -18,7 +18,7 @@ from tests.system.cluster.harness import Cluster, cluster_of, events, wait_for
 from tests.system.cluster.history import Load, check_hashes, eventually
 from tests.system.cluster.proxy import Policy
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.cluster]
 
 SEED = fault_seed()
 SOME = 30

@@ -15,7 +15,7 @@ import pytest
 from tests.build import PYTHONPATH
 from tests.servers import REPOSITORY, require_tool
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.cluster]
 
 _BLOCK = re.compile(r"```sh\n(members=3 cluster=\n.*?)```", re.DOTALL)
 _WITHIN_S = 60

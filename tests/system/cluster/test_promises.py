@@ -23,7 +23,7 @@ from tests.system.cluster.harness import Cluster, cluster_of
 from tests.system.cluster.history import Load
 from tests.system.cluster.nemeses import SOME, others
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.cluster]
 
 SEED = fault_seed()
 

@@ -11,7 +11,7 @@ from tests.servers import require_tool
 from tests.system.cluster.harness import cluster_of, wait_for
 from tests.system.cluster.history import eventually
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.cluster]
 
 
 def leads(cluster, name):

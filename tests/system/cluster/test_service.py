@@ -16,7 +16,7 @@ from tests.servers import REPOSITORY, child_environment, free_port, require_tool
 from tests.system.cluster.harness import TOKEN, Cluster, cluster_of, wait_for
 from trimaran.api.keyrange import prefix_end
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.cluster]
 
 OUTAGE_S = 60
 #: How long nginx keeps a stream open while the server sends nothing.

@@ -13,7 +13,7 @@ from tests.system.cluster.harness import cluster_of, events, wait_for
 from tests.system.cluster.history import eventually
 from tests.system.soak.damage import wait_for_checksums
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.cluster]
 
 
 @pytest.fixture

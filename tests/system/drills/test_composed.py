@@ -17,7 +17,7 @@ from tests.seeds import fault_seed
 from tests.system.cluster.harness import wait_for
 from trimaran import errors
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.long, pytest.mark.cluster, pytest.mark.timeout(900)]
 SEED = fault_seed()
 #: The command line, which dies just before it changes the directory for the nth time.
 DYING = """

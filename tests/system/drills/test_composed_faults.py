@@ -27,7 +27,7 @@ from tests.plugins.commands.composed import (
 from tests.plugins.commands.ports import free_ports
 from trimaran_cli import main
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.long, pytest.mark.cluster, pytest.mark.timeout(600)]
 PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
 
 

@@ -18,7 +18,7 @@ from tests.system.cluster.nemeses import SOME
 from tests.system.soak.damage import forget_repairs, overwrite, state_files, wait_for_checksums, wait_until_sound
 from trimaran.api import messages as pb
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.cluster]
 
 SEED = fault_seed()
 ROUNDS = int(os.environ.get("TRIMARAN_FAULT_ROUNDS", "3"))

@@ -22,7 +22,7 @@ from tests.plugins.commands.composed import read_until, shell, started
 from tests.plugins.commands.ports import free_ports
 from tests.servers import child_environment
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.long, pytest.mark.cluster, pytest.mark.timeout(900)]
 
 USERS = 3
 APP = """

@@ -20,7 +20,7 @@ from tests.servers import require_tool
 from tests.system.cluster.harness import wait_for
 from trimaran_cli import main
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.long, pytest.mark.cluster, pytest.mark.timeout(600)]
 SCP = 'scp() { cp "${@#*:}"; }; '
 
 

@@ -9,7 +9,7 @@ import pytest
 from tests.servers import require_tool
 from tests.system.drills.world import INTERACTIVE, STILL_OPEN, drills, pasted, steps
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.cluster]
 
 BLOCKS = {
     f"{drill}-{number}": block

@@ -22,7 +22,7 @@ from tests.plugins.client.embedded.programs import DEADLINE_S
 from tests.plugins.client.shared.hosts import until
 from trimaran_client.periodic.record import Record
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.cluster]
 
 START, PERIOD_S = 2e9, 0.5
 WORKER = f"""

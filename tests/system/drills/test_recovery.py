@@ -16,7 +16,7 @@ from tests.system.cluster.harness import wait_for
 from tests.system.drills.world import HOSTS, World, drills, steps
 from trimaran.state.checksum_summary import BUCKET, INSTALLING, KEY
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.cluster]
 
 GUIDE = "docs/disaster-recovery.md"
 BY_HAND = "docs/reference/recovery-by-hand.md"

@@ -14,7 +14,7 @@ from tests.system.cluster.history import eventually
 from tests.system.drills import confine
 from tests.system.soak.damage import state_files, wait_for_checksums, wait_until_sound
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.cluster]
 GROUP = 61000
 
 

@@ -21,7 +21,7 @@ from tests.system.cluster.history import eventually
 from tests.system.drills.load import Load, verify
 from tests.system.drills.world import HOSTS, World
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.cluster]
 
 PAGE = "docs/upgrading.md"
 THREE = HOSTS[:3]

@@ -12,7 +12,7 @@ from tests.plugins.commands.ports import free_ports
 from tests.plugins.order.server import one_postgres
 from tests.plugins.tasks.backup.live import archived
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.long, pytest.mark.cluster, pytest.mark.timeout(600)]
 HOSTS = ["127.0.0.1", "127.0.0.2", "127.0.0.3"]
 VALUE = "paid-in-full"
 STAND_INS = """

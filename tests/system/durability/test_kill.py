@@ -97,7 +97,8 @@ def test_acknowledged_writes_survive_kill_9(disk: Path, flags: tuple[str, ...]) 
     """See etcd issues 13766 (apply skipped), 14370 (acknowledged before durable), 17780 (revision fell)."""
     chance = Random(SEED)
     # A small count, so that the log is also truncated between kills.
-    server = trimaran(disk, "--snapshot-count", "500", *flags)
+    # Not forked, because the kills are timed for a whole start, and the hashes must agree across hash seeds.
+    server = trimaran(disk, "--snapshot-count", "500", *flags, may_fork=False)
     ledgers = [Ledger(writer) for writer in range(WRITERS)]
     hashes: list[tuple[int, int, int]] = []
     revision = 1

@@ -36,7 +36,8 @@ def target(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Target]:
     directory: Path = tmp_path_factory.mktemp("hostile")
     config = directory / "config.toml"
     config.write_text(CONFIG)
-    with running(trimaran(directory / "member", "--storage", "memory", "--config-file", str(config))) as server:
+    member = trimaran(directory / "member", "--storage", "memory", "--config-file", str(config), may_fork=False)
+    with running(member) as server:
         with grpc.insecure_channel(server.address) as channel:
             put = channel.unary_unary("/etcdserverpb.KV/Put")
             for number in range(2000):

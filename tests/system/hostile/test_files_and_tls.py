@@ -86,7 +86,7 @@ def secure(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Server, s
     authority.configure_trust(context)
     flags = ["--cert-file", str(directory / "cert.pem"), "--key-file", str(directory / "key.pem")]
     flags += ["--storage", "memory", "--config-file", str(directory / "config.toml")]
-    with running(trimaran(directory / "member", *flags, tls=context)) as server:
+    with running(trimaran(directory / "member", *flags, tls=context, may_fork=False)) as server:
         yield server, context
 
 

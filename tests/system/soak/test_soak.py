@@ -1,4 +1,4 @@
-"""Three rounds of the soak test; the landing run has one. `python -m tests.system.soak` runs more, with other seeds."""
+"""Three rounds of the soak test. `python -m tests.system.soak` runs more, with other seeds."""
 
 from dataclasses import asdict
 
@@ -7,7 +7,7 @@ import pytest
 from tests.system.soak.combination import LOSSES, STATE_FAULTS, draw
 from tests.system.soak.rounds import run_round
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.cluster]
 
 SEEDS = (67, 694, 699)
 

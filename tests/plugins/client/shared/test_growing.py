@@ -86,6 +86,7 @@ def check_members(folder, names):
 
 
 @pytest.mark.long
+@pytest.mark.cluster
 def test_processes_share_a_member_of_a_cluster(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     members = "".join(f'[members.{name}]\npeer-urls = "http://127.0.0.1:{free_port()}"\n' for name in "abc")
@@ -98,6 +99,7 @@ def test_processes_share_a_member_of_a_cluster(tmp_path, monkeypatch):
 
 
 @pytest.mark.long
+@pytest.mark.cluster
 def test_processes_share_a_member_over_postgresql(tmp_path, monkeypatch):
     with one_postgres() as server:
         monkeypatch.chdir(tmp_path)
@@ -107,6 +109,7 @@ def test_processes_share_a_member_over_postgresql(tmp_path, monkeypatch):
 
 
 @pytest.mark.long
+@pytest.mark.cluster
 def test_commands_reach_an_encrypted_store_by_its_directory(tmp_path):
     name = "my data " * 15 + "dir"
     options = {"cwd": tmp_path, "env": child_environment() | {"ETCDCTL_ENDPOINTS": f"./{name}"}, "text": True}
@@ -142,6 +145,7 @@ def test_commands_reach_an_encrypted_store_by_its_directory(tmp_path):
 
 
 @pytest.mark.long
+@pytest.mark.cluster
 def test_processes_share_a_learner_that_has_to_catch_up(tmp_path):
     first_url, url = (f"http://127.0.0.1:{free_port()}" for _ in range(2))
     first = {"name": "a", "listen_peer_urls": first_url, "initial_advertise_peer_urls": first_url}

@@ -16,7 +16,7 @@ from trimaran import Put, connect_blocking
 from trimaran.api import messages as pb
 from trimaran.client import Permission
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.cluster]
 
 SLOW_AUTHORIZER = """
 import time

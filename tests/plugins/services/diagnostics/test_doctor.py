@@ -36,7 +36,7 @@ from trimaran_cli.checkup import probes, survey, visits
 from trimaran_cli.ctl.doctor import doctor
 from trimaran_support.tcp_frontend import tcp_frontend
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.cluster]
 
 #: These depend on how busy the machine is.
 LOAD = ("--skip", "syncs")

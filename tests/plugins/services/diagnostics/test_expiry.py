@@ -9,6 +9,7 @@ from trimaran import open_node_blocking
 
 
 @pytest.mark.long
+@pytest.mark.cluster
 def test_only_the_certificates_near_their_end_are_logged(tmp_path, monkeypatch, caplog):
     monkeypatch.setattr("trimaran_cli.deployment.certificates.CERTIFICATE_DAYS", 0.1)
     monkeypatch.setattr("trimaran_diagnostics.expiry.CHECK_S", 0.1)

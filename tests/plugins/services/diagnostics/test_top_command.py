@@ -54,6 +54,7 @@ def test_command_timeout_does_not_include_the_window(server):
 
 
 @pytest.mark.long
+@pytest.mark.cluster
 def test_live_view_survives_a_restart_and_ends_on_ctrl_c(server):
     with process(server, "top", "--interval", "100ms", "-w", "json") as top:
         assert json.loads(top.stdout.readline())["members"][0]["name"] == "default"
@@ -71,6 +72,7 @@ def test_live_view_survives_a_restart_and_ends_on_ctrl_c(server):
 
 
 @pytest.mark.long
+@pytest.mark.cluster
 @pytest.mark.parametrize("ending", ["q", signal.SIGINT, signal.SIGTERM])
 def test_live_view_redraws_on_a_terminal_and_restores_it(server, ending):
     ours, theirs = pty.openpty()

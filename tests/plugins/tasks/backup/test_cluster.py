@@ -8,7 +8,7 @@ from tests.system.cluster.history import eventually
 from tests.system.soak.combination import Combination, cluster_with
 from trimaran_testing.sim.plan_types import Features
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.cluster]
 
 
 @pytest.mark.parametrize("replication", ["raft", "postgresql"])

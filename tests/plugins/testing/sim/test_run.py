@@ -35,7 +35,7 @@ def settings_of(seed: int) -> RunSettings:
 
 
 @pytest.mark.parametrize("uses_asyncio", [False, True])
-def test_landing_seeds_run_recipes_under_each_library(uses_asyncio: bool) -> None:
+def test_first_hundred_seeds_run_recipes_under_each_library(uses_asyncio: bool) -> None:
     drawn = [make_plan(seed, settings_of(seed)).settings for seed in range(100)]
     assert sum(each.recipes and each.asyncio == uses_asyncio for each in drawn) >= 12
 

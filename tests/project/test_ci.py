@@ -1,0 +1,144 @@
+"""`.ci/run` chooses the shard, and records results. It runs in a repository whose README has a trivial test command."""
+
+import os
+import re
+import shutil
+import subprocess
+
+import pytest
+
+from tests.build import REPOSITORY
+from tests.servers import require_tool
+from tests.shards import ALWAYS, SHARDS
+
+pytestmark = pytest.mark.long
+
+
+class Checkout:
+    def __init__(self, folder):
+        self.path = folder / "checkout"
+        (self.path / ".ci").mkdir(parents=True)
+        shutil.copy(REPOSITORY / ".ci/run", self.path / ".ci")
+        (self.path / "README.md").write_text("""eval "$COMMAND" # pip install -q -e '.[test]'\n""")
+        (folder / "apt-get").symlink_to(require_tool("true"))  # nothing is to be installed
+        inherited = {name: value for name, value in os.environ.items() if not name.startswith(("GIT_", "TRIMARAN_"))}
+        self.environment = inherited | {"PATH": f"{folder}:{os.environ['PATH']}", "GIT_CONFIG_GLOBAL": os.devnull}
+        self.git("init")
+        self.git("add", ".")
+        self.commit()
+
+    def git(self, *arguments):
+        command = [require_tool("git"), "-c", "user.name=test", "-c", "user.email=test@example.org", *arguments]
+        return subprocess.check_output(command, cwd=self.path, env=self.environment, text=True).strip()
+
+    def commit(self):
+        self.git("commit", "--allow-empty", "-m", "a commit")
+
+    def run(self, *arguments, command="true", **variables):
+        environment = self.environment | variables | {"COMMAND": command}
+        return subprocess.run([self.path / ".ci/run", *arguments], env=environment, capture_output=True, text=True)
+
+    def results(self):
+        return dict(re.findall(r"(?m)^([\w-]+) +(passed|failed|unfinished|not run)", self.run("--status").stdout))
+
+    def pass_parts(self, parts):
+        commit = self.git("rev-parse", "HEAD")
+        for part in parts:
+            record = self.path / ".git/ci" / commit / part / str(int(commit[:7], 16))
+            record.parent.mkdir(parents=True)
+            record.write_text("passed\n")
+
+
+@pytest.fixture
+def checkout(tmp_path):
+    return Checkout(tmp_path)
+
+
+def test_every_shard_is_a_part(checkout):
+    assert {part for part in checkout.results() if part.startswith(("always", "shard"))} == {ALWAYS, *SHARDS}
+
+
+def test_commit_decides_the_shard(checkout):
+    for _ in range(3):
+        shard = SHARDS[int(checkout.git("rev-parse", "HEAD")[:7], 16) % len(SHARDS)]
+        assert f"its landing runs {shard} " in checkout.run("--status").stdout
+        checkout.commit()
+
+
+def test_newest_result_of_a_part_is_recorded_for_its_commit(checkout):
+    for command, code, result in [("true", 0, "passed"), ("false; true", 1, "failed"), ("true", 0, "passed")]:
+        assert checkout.run("readme", command=command).returncode == code
+        assert checkout.results()["readme"] == result
+    checkout.commit()
+    assert set(checkout.results().values()) == {"not run"}
+
+
+def test_later_success_does_not_hide_a_failure(checkout, tmp_path):
+    done = checkout.run("readme", "readme", command=f"mkdir {tmp_path}/once || exit 0; exit 3")
+    assert done.returncode == 1
+    assert done.stdout.count("Failed: readme") == 1
+    assert "(earlier failures: 1)" in checkout.run("--status").stdout
+
+
+@pytest.mark.parametrize(
+    ("before", "during", "result"),
+    [("touch new", "rm new", "not run"), ("true", "echo >>README.md", "unfinished")],
+    ids=["before", "during"],
+)
+def test_success_with_uncommitted_changes_is_not_recorded(checkout, before, during, result):
+    subprocess.run(before, shell=True, cwd=checkout.path, check=True)
+    assert checkout.run("readme", command=during).returncode == 0
+    assert checkout.results()["readme"] == result
+
+
+def test_release_runs_the_parts_that_have_not_passed(checkout):
+    checkout.pass_parts(checkout.results().keys() - {"readme"})
+    assert checkout.run("--status").returncode == 1
+    assert "Parts: readme\n" in checkout.run("--all").stdout
+    assert checkout.run("--status").returncode == 0
+
+
+def test_release_needs_the_seed_of_its_commit_and_no_failure_with_another(checkout):
+    checkout.pass_parts(checkout.results().keys() - {"readme"})
+    for seed, command, code in [("1", "true", 1), ("1", "false", 1), ("", "true", 1), ("1", "true", 0)]:
+        checkout.run("readme", command=command, TRIMARAN_FAULT_SEED=seed)
+        assert checkout.run("--status").returncode == code
+
+
+def test_release_fails_and_names_the_seed_that_has_not_passed(checkout):
+    checkout.pass_parts(checkout.results().keys() - {"readme"})
+    checkout.run("readme", command="false", TRIMARAN_FAULT_SEED="1")
+    done = checkout.run("--all")
+    assert done.returncode == 1
+    assert "to repeat: TRIMARAN_FAULT_SEED=1 .ci/run readme\n" in done.stdout
+    assert "Parts: none" in checkout.run("--all").stdout
+
+
+def test_release_ignores_the_seed_of_the_caller(checkout):
+    checkout.pass_parts(checkout.results().keys() - {"readme"})
+    assert checkout.run("--all", TRIMARAN_FAULT_SEED="7").returncode == 0
+
+
+def test_release_refuses_uncommitted_changes(checkout):
+    checkout.pass_parts(checkout.results().keys() - {"readme"})
+    (checkout.path / "new").touch()
+    done = checkout.run("--all")
+    assert (done.returncode, done.stdout) == (2, "")
+
+
+def test_seed_must_be_a_number(checkout):
+    assert checkout.run("readme", TRIMARAN_FAULT_SEED="abc").returncode == 2
+    assert checkout.results()["readme"] == "not run"
+
+
+def test_variables_of_the_caller_leave_no_test_out(checkout):
+    command = 'test -z "${PYTEST_ADDOPTS-}${TRIMARAN_SIM_SEEDS-}"'
+    assert checkout.run("readme", command=command, PYTEST_ADDOPTS="-k x", TRIMARAN_SIM_SEEDS="1").returncode == 0
+
+
+@pytest.mark.parametrize("part", ["shard-16", "lint+always", "always+", "--every"])
+def test_unknown_part_is_refused(checkout, part):
+    done = checkout.run("readme", part)
+    assert done.returncode == 2
+    assert f'unknown part "{part}"' in done.stderr
+    assert checkout.results()["readme"] == "not run"
