@@ -7,6 +7,8 @@ import re
 import tomllib
 from collections.abc import Iterable, Iterator
 from functools import cache
+from graphlib import TopologicalSorter
+from itertools import pairwise
 from pathlib import Path
 
 import pytest
@@ -27,7 +29,14 @@ UNITS = {name: path for name, path in PLUGINS.items() if name != "trimaran_parts
 #: Lowest first: a layer may import itself and those before it.
 LAYERS = ("api", "metrics", "order", "raft", "mvcc", "state", "member", "hooks", "disk", "runtime")
 #: The packages that have a map in each `__init__.py`.
-MAPPED = (KERNEL / "member", KERNEL / "runtime", PLUGINS["trimaran_client"])
+MAPPED = (KERNEL / "member", KERNEL / "runtime", PLUGINS["trimaran_client"], PLUGINS["trimaran_host"])
+#: The code around a node that runs in a program's own process.
+IN_PROGRAMS = [
+    PLUGINS["trimaran_client"],
+    *(PLUGINS["trimaran_host"] / each for each in ("starting", "embedded", "shared")),
+]
+#: The main packages around the kernel, lowest first.
+ORDER = ("client", "parts", "settings", "tools", "backup", "host", "testing", "cli")
 #: The layers without I/O. They must not import WORLD.
 PURE = LAYERS[:7]
 #: Modules of `trimaran` that only give the client and the command line their public paths.
@@ -78,8 +87,8 @@ LIBRARIES = {
         "trimaran_tools",
     },
     "trimaran_parts.callers": {"trimaran_client"},
-    "trimaran_client": {"trimaran_backup", "trimaran_h2", "trimaran_settings", "trimaran_tools"},
-    "trimaran_host": {"trimaran_client", "trimaran_etcd", "trimaran_settings"},
+    "trimaran_client": {"trimaran_h2"},
+    "trimaran_host": {"trimaran_backup", "trimaran_client", "trimaran_etcd", "trimaran_settings", "trimaran_tools"},
     "trimaran_parts.maintenance": {"trimaran_snapshot", "trimaran_parts.upkeep"},
     "trimaran_parts.assembly": {*PARTS, "trimaran_support"},
     "trimaran_parts.service_host": {"trimaran_parts.callers", "trimaran_client"},
@@ -88,7 +97,7 @@ LIBRARIES = {
     "trimaran_parts.tasks": {"trimaran_parts.callers", "trimaran_client", "trimaran_parts.maintenance"},
     "trimaran_testing": {
         "trimaran_backup", "trimaran_client", "trimaran_encrypted", "trimaran_etcd", "trimaran_settings",
-        "trimaran_h2", "trimaran_parts.shared_log", "trimaran_tools",
+        "trimaran_h2", "trimaran_host", "trimaran_parts.shared_log", "trimaran_tools",
     },
     "trimaran_tools": {
         "trimaran_encrypted", "trimaran_lmdb", "trimaran_parts.assembly", "trimaran_segments", "trimaran_parts.service_host",
@@ -156,18 +165,17 @@ def test_client_takes_clocks_and_randomness_from_its_system() -> None:
     """Otherwise a simulated run would not repeat. The simulator runs no thread, and reverts without a spool."""
     exempt = ("trimaran_client.system", "trimaran_client.blocking", "trimaran_client.undo.spool")
     exempt += ("trimaran_client.loop_clock",)  # it leaves the simulator's clocks alone
-    exempt += ("trimaran_client.shared.head_start",)  # only for the blocking client
+    exempt += ("trimaran_host.shared.head_start",)  # only for the blocking client
     found = [
-        (path, name) for path, name in imported(PLUGINS["trimaran_client"]) if not is_below(module_of(path), exempt)
+        (path, name) for each in IN_PROGRAMS for path, name in imported(each) if not is_below(module_of(path), exempt)
     ]
     assert not [(path, name) for path, name in found if name.split(".")[0] in ("random", "secrets", "time", "uuid")]
 
 
 def test_client_logs_only_through_its_relay() -> None:
     """Any other logger would run the program's handlers in a blocking client's own thread."""
-    assert [path.name for path in PLUGINS["trimaran_client"].rglob("*.py") if "getLogger" in path.read_text()] == [
-        "log_relay.py"
-    ]
+    files = [path for folder in IN_PROGRAMS for path in folder.rglob("*.py")]
+    assert [path.name for path in files if "getLogger" in path.read_text()] == ["log_relay.py"]
 
 
 def test_only_its_plugin_and_the_simulator_import_raft() -> None:
@@ -175,6 +183,33 @@ def test_only_its_plugin_and_the_simulator_import_raft() -> None:
     for path, name in imported(KERNEL) + imported(REPOSITORY / "plugins"):
         if layer_of(name) == "raft":
             assert {"raft", "trimaran_raft", "sim"} & set(path.parts), f"{path} imports {name}"
+
+
+@cache
+def fronts() -> dict[str, str]:
+    """For each name that a stub re-exports lazily, such as trimaran.node.check_plugins: where it comes from."""
+    found = {}
+    for stub in [*KERNEL.rglob("*.pyi"), *REPOSITORY.glob("plugins/*/trimaran_*/**/*.pyi")]:
+        module = f"{package_name(stub.parent)}.{stub.stem}".removesuffix(".__init__")
+        found |= {f"{module}.{name.rpartition('.')[2]}": name for name in imports(stub)}
+    return found
+
+
+def package_behind(name: str) -> str:
+    module, _, attribute = name.rpartition(".")
+    name = f"{current_name(module)}.{attribute}" if module else name
+    return package_behind(fronts()[name]) if fronts().get(name, name) != name else name.split(".")[0]
+
+
+def test_packages_import_each_other_in_one_order() -> None:
+    """Delayed imports count, and so do those through a public front such as `trimaran.client`."""
+    uses = {
+        package: {package_behind(name) for _, name in imported(folder)} & PLUGINS.keys() - {package}
+        for package, folder in PLUGINS.items()
+    }
+    for lower, higher in pairwise(ORDER):
+        uses[f"trimaran_{higher}"].add(f"trimaran_{lower}")
+    assert set(TopologicalSorter(uses).static_order()) == PLUGINS.keys()  # or CycleError, which lists the cycle
 
 
 def test_kernel_imports_no_plugin() -> None:
@@ -256,9 +291,9 @@ def is_test_module(name: str) -> bool:
 
 
 def test_client_imports_no_server_code() -> None:
-    """The exceptions are `embedded` and `shared`, which start a node."""
+    """The exception is `embedded`, which calls a node."""
     for path, name in imported(PLUGINS["trimaran_client"]):
-        if path.parent.name not in ("embedded", "shared"):
+        if path.parent.name != "embedded":
             assert layer_of(name) in ("api", None) or name.startswith(("trimaran.disk.fsync", "trimaran.disk.forks")), (
                 f"{path} imports {name}"
             )

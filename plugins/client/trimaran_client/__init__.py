@@ -1,7 +1,8 @@
 """The client API, for embedded nodes and remote endpoints. docs/client.md describes it.
 
 Programs import it as `trimaran.client`. The names are listed in `__init__.pyi` and imported on first use, because
-an embedded node imports the whole kernel. In this map and in those of the sub-packages, a row imports only the rows above it.
+those that open a node or a store are in trimaran_host, which imports the whole kernel.
+In this map and in those of the sub-packages, a row imports only the rows above it.
 
 values.py              the results of calls
 requests.py            operations and comparisons
@@ -66,8 +67,7 @@ recipes/               barriers, caches and the other recipes
 opening.py             `async with` or `await`, for any client
 remote/                `connect`: the network
 blocking/              everything above, for threads
-shared/                `open_store`: one directory for several processes
-embedded/              `open_node`: a node in this process
+embedded/              the backend for a node in this process
 legacy.py              internal names of an earlier release
 """
 

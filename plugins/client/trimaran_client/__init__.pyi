@@ -13,13 +13,6 @@ from trimaran_client.cluster import Cluster as Cluster
 from trimaran_client.codec import JSON as JSON
 from trimaran_client.codec import TEXT as TEXT
 from trimaran_client.codec import Codec as Codec
-from trimaran_client.embedded.aio import AsyncioNode as AsyncioNode
-from trimaran_client.embedded.aio import open_node_asyncio as open_node_asyncio
-from trimaran_client.embedded.blocking import BlockingNode as BlockingNode
-from trimaran_client.embedded.blocking import open_node_blocking as open_node_blocking
-from trimaran_client.embedded.opening import EmbeddedNode as EmbeddedNode
-from trimaran_client.embedded.opening import NodeSettings as NodeSettings
-from trimaran_client.embedded.opening import open_node as open_node
 from trimaran_client.following.live import Live as Live
 from trimaran_client.forking import ForkedClient as ForkedClient
 from trimaran_client.leasing import HeldLease as HeldLease
@@ -40,9 +33,6 @@ from trimaran_client.requests import Op as Op
 from trimaran_client.requests import Put as Put
 from trimaran_client.requests import Txn as Txn
 from trimaran_client.responses import Responses as Responses
-from trimaran_client.shared.blocking import open_store_blocking as open_store_blocking
-from trimaran_client.shared.opening import open_store as open_store
-from trimaran_client.shared.terms import StoreConflictError as StoreConflictError
 from trimaran_client.snapshot import Snapshot as Snapshot
 from trimaran_client.typed import CodecView as CodecView
 from trimaran_client.typed import TypedEvent as TypedEvent
@@ -78,3 +68,13 @@ from trimaran_client.values_maintenance import AlarmKind as AlarmKind
 from trimaran_client.values_maintenance import KeyspaceHash as KeyspaceHash
 from trimaran_client.values_maintenance import Status as Status
 from trimaran_client.watching import Watch as Watch
+from trimaran_host.embedded.aio import AsyncioNode as AsyncioNode
+from trimaran_host.embedded.aio import open_node_asyncio as open_node_asyncio
+from trimaran_host.embedded.blocking import BlockingNode as BlockingNode
+from trimaran_host.embedded.blocking import open_node_blocking as open_node_blocking
+from trimaran_host.embedded.opening import EmbeddedNode as EmbeddedNode
+from trimaran_host.embedded.opening import NodeSettings as NodeSettings
+from trimaran_host.embedded.opening import open_node as open_node
+from trimaran_host.shared.blocking import open_store_blocking as open_store_blocking
+from trimaran_host.shared.opening import open_store as open_store
+from trimaran_host.shared.terms import StoreConflictError as StoreConflictError

@@ -1,4 +1,4 @@
-"""The background process that hosts a shared store, from its launch (trimaran_client/shared/launch.py) to its exit.
+"""The background process that hosts a shared store, from its launch (trimaran_host/shared/launch.py) to its exit.
 
 It stops in order when its last client has gone, when its lock is replaced or removed, or on SIGTERM. Any remaining
 clients then start another, unless there is a successor (succession.py).
@@ -26,17 +26,17 @@ import trimaran
 from trimaran.failures import StartupError, failures_of
 from trimaran.hooks.loader import Plugins
 from trimaran.node import ConfigError, NodeConfig
-from trimaran_client.embedded.running import run_node
 from trimaran_client.file_locks import LockFile, is_locked
-from trimaran_client.shared.launch import HOSTED
-from trimaran_client.shared.notices import NoticeWriter
-from trimaran_client.shared.run_directory import RunDirectory, write_failure
-from trimaran_client.shared.terms import FIRST_RELEASE, NO_DIGEST, StoreConflictError, Terms, read_terms, series
 from trimaran_host.closed_store import guest_settings
 from trimaran_host.ports import record_ports
 from trimaran_host.process import tune_process
 from trimaran_host.rollback import finish_downgrade, wait_for_rollback
+from trimaran_host.shared.launch import HOSTED
+from trimaran_host.shared.notices import NoticeWriter
+from trimaran_host.shared.run_directory import RunDirectory, write_failure
+from trimaran_host.shared.terms import FIRST_RELEASE, NO_DIGEST, StoreConflictError, Terms, read_terms, series
 from trimaran_host.sharing import POLL_S, RETRY_S, sharing, wait_for_lock
+from trimaran_host.starting.program import run_node
 from trimaran_host.succession import succeed
 from trimaran_settings.keywords import Resolved, resolve
 from trimaran_support.draining import drain_all

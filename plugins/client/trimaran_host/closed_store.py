@@ -1,4 +1,4 @@
-"""The settings of a host for commands (trimaran_client/shared/guest.py): the program's storage, limits and checks.
+"""The settings of a host for commands (trimaran_host/shared/guest.py): the program's storage, limits and checks.
 
 It has no listener, runs no task, and upgrades nothing. A check that it cannot load fails closed.
 """
@@ -13,8 +13,8 @@ from trimaran.api.policy import Request
 from trimaran.disk.datadir import read_format
 from trimaran.node import ConfigError
 from trimaran.runtime.storage.repair_files import read_peers
-from trimaran_client.shared.run_directory import RunDirectory
-from trimaran_client.shared.terms import NO_DIGEST, read_terms
+from trimaran_host.shared.run_directory import RunDirectory
+from trimaran_host.shared.terms import NO_DIGEST, read_terms
 from trimaran_settings.keywords import Resolved, resolve
 from trimaran_settings.record import FILE, Record, make_record, read_record
 

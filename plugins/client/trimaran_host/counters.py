@@ -1,4 +1,4 @@
-"""Tells a shared store's clients which of their cached reads are outdated (trimaran_client/shared/counters.py).
+"""Tells a shared store's clients which of their cached reads are outdated (trimaran_host/shared/counters.py).
 
 There is either a table of counters, or none. A client's request creates one; closing it invalidates all that was cached.
 Invariants: a key's counter changes in the same step in which its new value becomes visible, before any response or event.
@@ -24,9 +24,9 @@ from trimaran.member.pipeline.direct_reads import is_observed
 from trimaran.mvcc.revision import Revision
 from trimaran.runtime.node import Node
 from trimaran_client.file_locks import LockFile
-from trimaran_client.shared.counters import FORMAT, SIZE_BYTES, SOCKET, slot_of
-from trimaran_client.shared.run_directory import RunDirectory
 from trimaran_etcd.listeners import BACKLOG
+from trimaran_host.shared.counters import FORMAT, SIZE_BYTES, SOCKET, slot_of
+from trimaran_host.shared.run_directory import RunDirectory
 from trimaran_support.sockets import bind_file
 
 #: A larger transaction closes the table, which takes less time.

@@ -9,9 +9,9 @@ from typing import Final
 
 from trimaran.hooks.frontend import FrontendError
 from trimaran.node import NodeConfig
-from trimaran_client.shared.run_directory import RunDirectory
-from trimaran_client.shared.terms import NO_DIGEST, Terms
 from trimaran_etcd.listeners import open_listeners
+from trimaran_host.shared.run_directory import RunDirectory
+from trimaran_host.shared.terms import NO_DIGEST, Terms
 
 _FILE: Final = "ports"
 

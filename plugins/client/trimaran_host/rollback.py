@@ -13,8 +13,8 @@ from trimaran.api.messages import DowngradeRequest
 from trimaran.failures import StartupError
 from trimaran.runtime.node import Node
 from trimaran_client.embedded.task_calls import LocalUnaryCall
-from trimaran_client.shared.run_directory import RunDirectory
-from trimaran_client.shared.terms import NO_DIGEST, read_terms, write_terms
+from trimaran_host.shared.run_directory import RunDirectory
+from trimaran_host.shared.terms import NO_DIGEST, read_terms, write_terms
 from trimaran_host.sharing import POLL_S, RETRY_S, wait_for_lock
 
 _FIRST_CLUSTER_VERSION: Final = "3.7.5"

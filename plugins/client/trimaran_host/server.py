@@ -14,9 +14,9 @@ from trimaran.disk.datadir import is_open_here
 from trimaran.failures import StartupError, failures_of
 from trimaran.node import Node
 from trimaran_client.file_locks import LockFile
-from trimaran_client.shared.run_directory import RunDirectory
-from trimaran_client.shared.settings import comparable
-from trimaran_client.shared.terms import Terms, write_terms
+from trimaran_host.shared.run_directory import RunDirectory
+from trimaran_host.shared.settings import comparable
+from trimaran_host.shared.terms import Terms, write_terms
 from trimaran_host.sharing import sharing, wait_for_lock
 
 #: How often a server checks its run directory, and how long it waits for a removal to finish.

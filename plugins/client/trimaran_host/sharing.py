@@ -20,11 +20,11 @@ from trimaran.node import Node
 from trimaran_client.embedded.task_calls import LocalUnaryCall
 from trimaran_client.file_locks import LockFile
 from trimaran_client.remote.endpoint import SOCKET_REQUEST
-from trimaran_client.shared.counters import SOCKET as COUNTERS_SOCKET
-from trimaran_client.shared.run_directory import RunDirectory, leases_of
 from trimaran_etcd.frontend import EtcdFrontend
 from trimaran_etcd.listeners import BACKLOG, Listener
 from trimaran_host.counters import Counters
+from trimaran_host.shared.counters import SOCKET as COUNTERS_SOCKET
+from trimaran_host.shared.run_directory import RunDirectory, leases_of
 from trimaran_support.sockets import bind_file
 
 POLL_S: Final = 0.05

@@ -1,4 +1,4 @@
-"""Changes the terms of a store that stays open (trimaran_client/shared/terms.py).
+"""Changes the terms of a store that stays open (trimaran_host/shared/terms.py).
 
 A successor starts with `next.lock`, and checks its settings while the old host still serves. It then renames that file to
 `host.lock`. A host of any release stops in order when its lock is replaced, and clients wait because the new one is locked.
@@ -16,12 +16,13 @@ import trio
 from trimaran.disk.datadir import is_used
 from trimaran.hooks.loader import Plugins
 from trimaran.node import check_plugins
-from trimaran_client.embedded.running import node_logger, prepare_backup
 from trimaran_client.file_locks import is_locked
-from trimaran_client.shared.run_directory import RunDirectory
-from trimaran_client.shared.terms import Terms, read_terms, write_terms
 from trimaran_host.ports import check_new_ports
+from trimaran_host.shared.run_directory import RunDirectory
+from trimaran_host.shared.terms import Terms, read_terms, write_terms
 from trimaran_host.sharing import POLL_S, wait_for_lock
+from trimaran_host.starting.logs import node_logger
+from trimaran_host.starting.sequence import prepare_backup
 from trimaran_settings.keywords import Resolved
 from trimaran_settings.selection import check_options
 

@@ -17,13 +17,14 @@ from trimaran.build import running_build
 from trimaran.failures import StartupError, failures_of
 from trimaran.hooks.loader import PluginError, Plugins
 from trimaran.hooks.log import Logger
-from trimaran.node import DEFAULT_CLIENT_URL, ConfigError, Node, NodeConfig, NodeRemovedError, open_node
+from trimaran.node import DEFAULT_CLIENT_URL, ConfigError, Node, NodeConfig, NodeRemovedError
 from trimaran_cli.memory import keep_freed_memory
 from trimaran_cli.settings import SettingsCommand, doubtful, not_followed, refuse_variables, serve_flags, with_places
 from trimaran_cli.supervisor import Supervisor
-from trimaran_client.embedded.discovery import Discovery
 from trimaran_host.process import tune_process
 from trimaran_host.server import sharing_as_server
+from trimaran_host.starting.discovery import Discovery
+from trimaran_host.starting.sequence import start_node
 from trimaran_settings.build import node_config as node_config
 from trimaran_settings.logs import make_logger
 from trimaran_settings.selection import OptionsReport, check_options
@@ -111,12 +112,7 @@ async def _serve(config: NodeConfig, discovery: Discovery, log: Logger, flags: M
             nursery.start_soon(hear)
             nursery.start_soon(supervisor.pat)
             with starting:
-                config = await discovery.settled(config, log)
-                if "backup" in config.tasks:
-                    from trimaran_backup.starting import before_start
-
-                    await before_start(config, Plugins(), log)
-                async with open_node(config, log=log) as node, sharing_as_server(node, flags):
+                async with start_node(config, discovery, Plugins(), log) as node, sharing_as_server(node, flags):
                     started = True
                     gc.freeze()  # a million loaded keys are a million objects that no collection needs to scan
                     urls = [url for frontend in node.frontends for url in frontend.urls]

@@ -28,9 +28,9 @@ from trimaran.hooks.loader import Plugins
 from trimaran.hooks.storage import StoragePlugin
 from trimaran_client.client import Client
 from trimaran_client.embedded.backend import EmbeddedBackend
-from trimaran_client.embedded.opening import EmbeddedNode, open_node
 from trimaran_client.requests import Delete, Get, Key, Put
 from trimaran_client.values import EventKind, KeyValue
+from trimaran_host.embedded.opening import EmbeddedNode, open_node
 from trimaran_settings.keywords import resolve
 from trimaran_testing.cluster import QuietLog, open_cluster
 from trimaran_testing.promises import equal, fail

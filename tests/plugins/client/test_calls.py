@@ -29,7 +29,7 @@ from trimaran_client import (
     open_node_asyncio,
 )
 from trimaran_client.backend import CallOptions, LeaseHold, ResponseStream
-from trimaran_client.embedded.aio import AsyncioHold, AsyncioResponses
+from trimaran_host.embedded.aio import AsyncioHold, AsyncioResponses
 
 pytestmark = pytest.mark.anyio
 

@@ -12,6 +12,7 @@ import pytest
 
 import trimaran
 import trimaran_client
+import trimaran_host
 from tests.plugins.client.ends import SOON_S
 from tests.servers import child_environment
 from trimaran import recipes
@@ -71,7 +72,8 @@ GIVE_ANOTHER = {"OwnSessionMutex", "Lock", "Campaign", "Hold", "Permit", "Delive
 
 
 def test_table_has_every_async_context_manager():
-    modules = [each.name for each in pkgutil.walk_packages(trimaran_client.__path__, "trimaran_client.")]
+    packages = (trimaran_client, trimaran_host)
+    modules = [found.name for each in packages for found in pkgutil.walk_packages(each.__path__, f"{each.__name__}.")]
     classes = [each for name in modules for each in vars(import_module(name)).values() if inspect.isclass(each)]
     found = {each.__name__ for each in classes if each.__module__ in modules and "__aenter__" in vars(each)}
     assert found - {"connect", "_SharedStore", "Guest", "OpeningBlock", "PrefixFeed", "Tasks"} == OBJECTS.keys() - {

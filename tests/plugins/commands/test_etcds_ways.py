@@ -27,7 +27,7 @@ from tests.servers import Server, child_environment, free_port, running, trimara
 from trimaran.hooks.storage import StorageError, StorageForeignError
 from trimaran.runtime.base.config import ConfigError, NodeConfig
 from trimaran_client import connect, open_node
-from trimaran_client.embedded.discovery import in_dns
+from trimaran_host.starting.discovery import in_dns
 from trimaran_settings.config_file import read_config_file
 
 

@@ -14,7 +14,7 @@ from trimaran import errors
 from trimaran.member.waits import later
 from trimaran.runtime import node as runtime
 from trimaran.runtime.base.waiting import wait_for
-from trimaran_client.embedded.opening import client_of, make_config
+from trimaran_host.embedded.opening import client_of, make_config
 from trimaran_parts.upkeep import history_policy, history_stage
 
 pytestmark = pytest.mark.anyio

@@ -125,7 +125,10 @@ def _without_async(text: str) -> str:
 
 
 def _is_public(member: griffe.Object) -> bool:
-    if member.path.startswith("trimaran_client") and {member.name, f"{member.parent.name}.{member.name}"} & _PLUMBING:
+    if (
+        member.path.startswith(("trimaran_client", "trimaran_host"))
+        and {member.name, f"{member.parent.name}.{member.name}"} & _PLUMBING
+    ):
         return False
     return member.name in {"__init__", *_PROTOCOLS} or not member.name.startswith(("_", "test_", "pytest_"))
 

@@ -1,6 +1,6 @@
 """A blocking client of a remote cluster.
 
-For an embedded node, see trimaran_client.embedded.blocking.
+For an embedded node, see trimaran_host.embedded.blocking.
 """
 
 from __future__ import annotations

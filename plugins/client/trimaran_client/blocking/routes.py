@@ -5,7 +5,7 @@ no clean-up after an interruption. The backend of that thread then takes the fir
 
     client            a plain get                                      any other call with one response
     embedded          the member's published values; else as others    posted to the member (../embedded/posted.py)
-    shared store      ../shared/read_cache.py; else as others          the thread's own socket (direct.py)
+    shared store      its read cache (trimaran_host); else as others   the thread's own socket (direct.py)
     one Unix socket   as others                                        the thread's own socket
 
 Other clients have no such backend. Calls that acquire or release, and blocks, always run in the client's thread.

@@ -24,7 +24,6 @@ from trimaran_client.blocking.sessions import BlockingMutex as BlockingMutex
 from trimaran_client.blocking.sessions import BlockingRWMutex as BlockingRWMutex
 from trimaran_client.blocking.sessions import BlockingSession as BlockingSession
 from trimaran_client.client import Session as Session
-from trimaran_client.embedded.restoring import restore_snapshot as restore_snapshot
 from trimaran_client.following.prefix_feed import TooLarge as TooLarge
 from trimaran_client.locks.claim import Claim as Claim
 from trimaran_client.locks.election import Election as Election
@@ -77,6 +76,7 @@ from trimaran_client.recipes.transactional import Isolation as Isolation
 from trimaran_client.recipes.transactional import TooManyConflicts as TooManyConflicts
 from trimaran_client.recipes.transactional import Transaction as Transaction
 from trimaran_client.recipes.transactional import stm as stm
+from trimaran_host.embedded.restoring import restore_snapshot as restore_snapshot
 from trimaran_tools.snapshot_file import RestoreError as RestoreError
 from trimaran_tools.snapshot_file import SnapshotStatus as SnapshotStatus
 from trimaran_tools.snapshot_file import snapshot_status as snapshot_status

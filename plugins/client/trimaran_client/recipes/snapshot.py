@@ -1,4 +1,4 @@
-"""Saves a member's whole state as a file. trimaran_client.embedded.restoring creates a data directory from such a file.
+"""Saves a member's whole state as a file. trimaran_host.embedded.restoring creates a data directory from such a file.
 
 The server decides what is in the file: a bbolt database.
 Invariants: the file appears under its name complete, verified and durable, or not at all. Only its owner may read it.

@@ -62,7 +62,7 @@ class _TimedOut(Exception):
 
 
 class CachedReads(Protocol):
-    """See ../shared/read_cache.py."""
+    """See trimaran_host/shared/read_cache.py."""
 
     def look_up(self, key: bytes) -> tuple[int, KeyValue | None] | int:
         """A tuple with the key's current state; or a counter, to pass to `keep` after reading the key."""

@@ -101,7 +101,7 @@ def connected(settings: Settings, **changed: Any) -> connect:
     """A client that is not opened yet. Raises ValueError for invalid endpoints or files, OSError for missing files."""
     urls, options = [settings.url(each) for each in settings.endpoints], {**settings.options(), **changed}
     if len(urls) == 1 and is_directory(urls[0]):
-        from trimaran_client.shared.guest import Guest  # only now, so that other commands start faster
+        from trimaran_host.shared.guest import Guest  # only now, so that other commands start faster
 
         return Guest(urls, **options)
     return connect(urls, **options)

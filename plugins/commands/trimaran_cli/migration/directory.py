@@ -30,13 +30,13 @@ from trimaran.node import NodeConfig, checked_initial_cluster
 from trimaran_cli.migration.cutover import Follower, MigrationProgress
 from trimaran_cli.migration.fence import MigrationFailed, WriteFreeze, check_no_fence
 from trimaran_client.client import Client
-from trimaran_client.embedded.opening import NodeSettings, make_config
 from trimaran_client.recipes.snapshot import save_snapshot
 from trimaran_client.requests import Get
 from trimaran_client.values import Event, EventKind, StoreReplaced, WatchCompacted
 from trimaran_client.watching import Watch
 from trimaran_encrypted.cipher import new_key
 from trimaran_encrypted.files import StreamEncoder
+from trimaran_host.embedded.opening import NodeSettings, make_config
 from trimaran_tools.catch_up import CatchUpDirectory, CatchUpError, Change
 from trimaran_tools.new_directory import NewDirectory
 from trimaran_tools.restore import run_restore

@@ -18,9 +18,9 @@ import trimaran_client
 import trimaran_client.blocking
 from trimaran_client.blocking.adapters import IteratorAdapter
 from trimaran_client.client import Client
-from trimaran_client.embedded.aio import open_node_asyncio
-from trimaran_client.embedded.opening import open_node
 from trimaran_client.remote.connecting import RemoteClient, connect
+from trimaran_host.embedded.aio import open_node_asyncio
+from trimaran_host.embedded.opening import open_node
 
 #: Async context managers that a blocking method enters itself: users of threads never hold the object.
 ENTERED_IN_PLACE = {

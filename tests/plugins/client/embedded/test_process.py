@@ -314,10 +314,10 @@ def test_open_timeout_also_waits_for_a_locked_directory(tmp_path, monkeypatch):
         with pytest.raises(trimaran.StorageLockedError):
             trimaran.open_node_blocking(data_dir=tmp_path)
         with monkeypatch.context() as patch:
-            patch.setattr("trimaran_client.embedded.threaded._WAIT_SHARE", 0.01)
+            patch.setattr("trimaran_host.embedded.threaded._WAIT_SHARE", 0.01)
             with pytest.raises(trimaran.StorageLockedError):
                 trimaran.open_node_blocking(data_dir=tmp_path, open_timeout_s=60)
-            patch.setattr("trimaran_client.embedded.threaded.is_open_here", lambda _: lock.close())
+            patch.setattr("trimaran_host.embedded.threaded.is_open_here", lambda _: lock.close())
             node = trimaran.open_node_blocking(data_dir=tmp_path, open_timeout_s=6000)
     with node, pytest.raises(trimaran.StorageLockedError, match="already open in this process"):
         trimaran.open_node_blocking(data_dir=tmp_path, open_timeout_s=6000)

@@ -16,8 +16,8 @@ from tests.servers import child_environment
 from trimaran import Get, errors
 from trimaran_client.blocking.opening import open_in_thread
 from trimaran_client.file_locks import is_locked
-from trimaran_client.shared.guest import Guest
-from trimaran_client.shared.run_directory import RunDirectory
+from trimaran_host.shared.guest import Guest
+from trimaran_host.shared.run_directory import RunDirectory
 
 
 def until(condition):

@@ -15,10 +15,10 @@ from tests.plugins.client.embedded.programs import DEADLINE_S
 from tests.plugins.client.shared.hosts import guest, has_host, holding, hosts, refusal, until
 from tests.servers import child_environment
 from trimaran import errors, open_node_blocking, open_store_blocking
-from trimaran_client.shared.guest import Guest
-from trimaran_client.shared.run_directory import RunDirectory
-from trimaran_client.shared.terms import Terms, write_terms
 from trimaran_host.closed_store import guest_settings
+from trimaran_host.shared.guest import Guest
+from trimaran_host.shared.run_directory import RunDirectory
+from trimaran_host.shared.terms import Terms, write_terms
 from trimaran_settings import record
 
 

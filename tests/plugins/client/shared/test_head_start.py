@@ -8,8 +8,8 @@ import pytest
 import trimaran
 from tests.plugins.client.shared.hosts import has_host, until
 from tests.servers import child_environment
-from trimaran_client.shared.head_start import head_start
-from trimaran_client.shared.run_directory import RunDirectory
+from trimaran_host.shared.head_start import head_start
+from trimaran_host.shared.run_directory import RunDirectory
 
 _SCRIPT = """
 import sys, trimaran

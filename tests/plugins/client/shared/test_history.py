@@ -12,8 +12,8 @@ from tests.plugins.client.embedded.programs import DEADLINE_S
 from tests.plugins.client.shared.hosts import replace_host, until
 from trimaran import errors
 from trimaran.api import messages as pb
-from trimaran_client.shared.plan import make_plan
-from trimaran_client.shared.terms import Terms
+from trimaran_host.shared.plan import make_plan
+from trimaran_host.shared.terms import Terms
 
 QUOTA = 2 << 20
 VALUE = os.urandom(100_000)

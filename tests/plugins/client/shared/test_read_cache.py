@@ -11,7 +11,7 @@ from tests.plugins.order.server import one_postgres
 from tests.plugins.tasks.backup.live import cli
 from trimaran import open_store_blocking
 from trimaran_client import ClientClosed
-from trimaran_client.shared import read_cache
+from trimaran_host.shared import read_cache
 from trimaran_support.socket_paths import socket_address
 
 

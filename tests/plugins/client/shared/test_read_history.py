@@ -271,7 +271,7 @@ def test_nothing_is_cached_while_there_is_another_member(history, tmp_path):
 
 PRELUDE = """
 from trimaran_client.remote.caller import RemoteCaller
-from trimaran_client.shared.read_cache import ReadCache, slot_of
+from trimaran_host.shared.read_cache import ReadCache, slot_of
 from trimaran_host.counters import Counters
 committed, keep, caches = Counters._committed, ReadCache.keep, [None]
 """

@@ -12,8 +12,8 @@ from tests import servers
 from tests.plugins.client.embedded.programs import DEADLINE_S, run
 from tests.plugins.client.shared.hosts import has_host, holding, hosts, until
 from trimaran import errors, open_store_blocking
-from trimaran_client.shared.restarts import Restarts
-from trimaran_client.shared.run_directory import RunDirectory, leases_of
+from trimaran_host.shared.restarts import Restarts
+from trimaran_host.shared.run_directory import RunDirectory, leases_of
 
 PATIENT = {"dial_timeout_s": DEADLINE_S}
 

@@ -26,10 +26,10 @@ from tests.servers import free_port
 from trimaran import errors, open_store_blocking
 from trimaran.node import NodeConfig
 from trimaran_client.file_locks import is_locked
-from trimaran_client.shared import attachment
-from trimaran_client.shared.run_directory import RunDirectory
-from trimaran_client.shared.terms import NO_DIGEST, Terms, read_terms
 from trimaran_host.ports import check_new_ports
+from trimaran_host.shared import attachment
+from trimaran_host.shared.run_directory import RunDirectory
+from trimaran_host.shared.terms import NO_DIGEST, Terms, read_terms
 
 OPENING = "store = trimaran.open_store_blocking('data', open_timeout_s=120)"
 
@@ -51,7 +51,7 @@ def test_new_setting_takes_effect_when_the_last_old_process_has_left(tmp_path, c
 
 @pytest.mark.long
 def test_hosts_do_not_alternate_when_they_are_killed_during_a_reload(tmp_path, monkeypatch):
-    data, patience = tmp_path / "data", "trimaran_client.shared.attachment._PATIENCE_S"
+    data, patience = tmp_path / "data", "trimaran_host.shared.attachment._PATIENCE_S"
     monkeypatch.setattr(patience, DEADLINE_S)
     with holding(OPENING, tmp_path) as old, open_store_blocking(data, max_txn_ops=8) as new:
         replace_host(data)

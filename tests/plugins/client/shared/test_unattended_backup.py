@@ -7,9 +7,9 @@ import pytest
 from tests.plugins.client.shared.hosts import hosts, until
 from tests.plugins.tasks.backup.live import cli
 from trimaran import open_node_blocking, open_store_blocking
-from trimaran_client.shared.notices import NoticeReader, NoticeWriter
-from trimaran_client.shared.run_directory import RunDirectory
-from trimaran_client.shared.terms import Terms
+from trimaran_host.shared.notices import NoticeReader, NoticeWriter
+from trimaran_host.shared.run_directory import RunDirectory
+from trimaran_host.shared.terms import Terms
 
 
 @pytest.mark.long

@@ -11,6 +11,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from tests import servers
 from tests.plugins.tasks.backup.live import archived, cli, newest_catalog
 from tests.system.cluster.harness import wait_for
 from trimaran import ConfigError, StorageError, StoreConflictError, open_node_blocking, open_store_blocking
@@ -77,6 +78,20 @@ def test_store_that_was_created_without_the_settings_does_not_supersede_the_back
         container(settings)
     shutil.rmtree("box")
     assert container(settings) == 2
+
+
+def test_server_makes_the_same_check_and_can_adopt_the_store(settings, tmp_path):
+    def serve(*flags):
+        with servers.running(servers.trimaran(tmp_path, "--backup-url", str(tmp_path / "backup"), *flags)):
+            pass
+
+    container(settings)
+    open_node_blocking(data_dir="data").close()
+    with pytest.raises(servers.ServerFailedError, match="was created without a backup"):
+        serve("--backup-restore")
+    assert container(settings) == 2
+    serve()
+    serve("--backup-restore")
 
 
 @pytest.mark.long

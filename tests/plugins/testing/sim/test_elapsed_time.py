@@ -13,10 +13,10 @@ from trimaran.api import errors
 from trimaran.api import messages as pb
 from trimaran.member.parts.elapsed_time import WAKE_GRACE_S
 from trimaran.node import open_node
-from trimaran_client.embedded.opening import client_of, make_config
-from trimaran_client.embedded.restoring import restore_snapshot
 from trimaran_client.remote.endpoint import parse_endpoint
 from trimaran_client.remote.visits import Visits
+from trimaran_host.embedded.opening import client_of, make_config
+from trimaran_host.embedded.restoring import restore_snapshot
 from trimaran_testing.sim.computer import Computer
 from trimaran_testing.sim.node_plugins import EventLogger
 from trimaran_testing.sim.plan_types import Features

@@ -23,12 +23,9 @@ from trimaran_client.backend import Backend, CallOptions, LeaseHold, ResponseStr
 from trimaran_client.client import Client
 from trimaran_client.detached import finish_detached
 from trimaran_client.durations import seconds
-from trimaran_client.embedded.aio_tasks import in_running_loop
 from trimaran_client.embedded.backend import EmbeddedBackend
 from trimaran_client.embedded.deadlines import bounded
-from trimaran_client.embedded.opening import EmbeddedNode, NodeSettings, open_node
 from trimaran_client.embedded.posted import PostedBackend, PostedCalls
-from trimaran_client.embedded.threaded import open_for_threads
 from trimaran_client.opening import Opening, OpeningBlock
 from trimaran_client.requests import WatchFrom
 from trimaran_client.tasks import wait_uninterrupted
@@ -36,6 +33,9 @@ from trimaran_client.threads.crossing import PortalCall
 from trimaran_client.threads.mailbox import Mailbox
 from trimaran_client.threads.portal import Portal, Receiver, Source
 from trimaran_client.values import KeyValue, LeaseGrant, WatchBatch
+from trimaran_host.embedded.aio_tasks import in_running_loop
+from trimaran_host.embedded.opening import EmbeddedNode, NodeSettings, open_node
+from trimaran_host.embedded.threaded import open_for_threads
 from trimaran_settings import syntax
 
 T = TypeVar("T")

@@ -19,9 +19,7 @@ from trimaran_client.client import Client
 from trimaran_client.durations import seconds
 from trimaran_client.embedded.backend import EmbeddedBackend
 from trimaran_client.embedded.deadlines import bounded
-from trimaran_client.embedded.opening import EmbeddedNode, NodeSettings, open_node
 from trimaran_client.embedded.posted import PostedBackend, PostedCalls
-from trimaran_client.embedded.threaded import open_for_threads
 from trimaran_client.expiring_rpc import (
     ExpiringPut,
     ExpiringResult,
@@ -30,6 +28,8 @@ from trimaran_client.expiring_rpc import (
 from trimaran_client.requests import WatchFrom
 from trimaran_client.threads.portal import Portal
 from trimaran_client.values import KeyValue, LeaseGrant
+from trimaran_host.embedded.opening import EmbeddedNode, NodeSettings, open_node
+from trimaran_host.embedded.threaded import open_for_threads
 
 T = TypeVar("T")
 

@@ -23,11 +23,11 @@ from trimaran_client.file_locks import LockFile, is_locked
 from trimaran_client.remote.connecting import RemoteClient, connect
 from trimaran_client.remote.endpoint import ServerEndpoint, request_socket
 from trimaran_client.remote.failures import DialFailed
-from trimaran_client.shared.launch import launch, wait_for_exit
-from trimaran_client.shared.plan import Plan
-from trimaran_client.shared.run_directory import POLL_S, ClientFile, RunDirectory
-from trimaran_client.shared.terms import Terms, has_server, server_stopped
 from trimaran_client.system import SYSTEM
+from trimaran_host.shared.launch import launch, wait_for_exit
+from trimaran_host.shared.plan import Plan
+from trimaran_host.shared.run_directory import POLL_S, ClientFile, RunDirectory
+from trimaran_host.shared.terms import Terms, has_server, server_stopped
 
 #: The longest wait for a host that another process starts, and the pause after its own has failed.
 _WAIT_S: Final = 30.0

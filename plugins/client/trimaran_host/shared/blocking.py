@@ -10,10 +10,10 @@ from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Unpack
 
 from trimaran_client.durations import seconds
-from trimaran_client.shared.head_start import head_start
-from trimaran_client.shared.plan import OPEN_TIMEOUT_S
 from trimaran_client.threads.monkeypatching import check_not_patched
 from trimaran_client.timeouts import TIMEOUT_S
+from trimaran_host.shared.head_start import head_start
+from trimaran_host.shared.plan import OPEN_TIMEOUT_S
 
 if TYPE_CHECKING:
     from trimaran_client.blocking.opening import BlockingRemoteClient
@@ -40,7 +40,7 @@ def open_store_blocking(
     # Checking settings and options needs the imports, and a mistake in them must not create a store.
     with nullcontext() if is_loaded or settings or client_options or not is_valid else head_start(location):
         from trimaran_client.blocking.opening import open_in_thread
-        from trimaran_client.shared.opening import open_store
+        from trimaran_host.shared.opening import open_store
 
         return open_in_thread(
             open_store(

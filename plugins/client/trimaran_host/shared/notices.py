@@ -13,7 +13,7 @@ from typing import Final
 import anyio
 
 from trimaran_client.log_relay import NODE_LOG
-from trimaran_client.shared.run_directory import RunDirectory
+from trimaran_host.shared.run_directory import RunDirectory
 
 _FILE: Final = "notices"
 _EVENTS: Final = frozenset(

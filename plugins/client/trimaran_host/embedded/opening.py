@@ -18,9 +18,10 @@ from trimaran.node import Node, NodeConfig
 from trimaran_client.client import Client
 from trimaran_client.detached import finish_detached
 from trimaran_client.embedded.backend import EmbeddedBackend
-from trimaran_client.embedded.running import LibraryLog as LibraryLog
-from trimaran_client.embedded.running import is_running, run_node
 from trimaran_client.opening import Opening, OpeningBlock
+from trimaran_host.starting.logs import LibraryLog as LibraryLog
+from trimaran_host.starting.program import run_node
+from trimaran_host.starting.sequence import is_running
 from trimaran_settings.keywords import resolve
 from trimaran_settings.model import NodeSettings as NodeSettings
 

@@ -19,8 +19,8 @@ import trimaran
 from trimaran.disk.datadir import is_used
 from trimaran.platforms import require_posix
 from trimaran_client.log_relay import LOG
-from trimaran_client.shared.run_directory import RunDirectory
-from trimaran_client.shared.terms import LOG_SETTINGS, PLUGIN_CODE, Terms
+from trimaran_host.shared.run_directory import RunDirectory
+from trimaran_host.shared.terms import LOG_SETTINGS, PLUGIN_CODE, Terms
 from trimaran_support.locations import expand_home, path_mistake
 
 OPEN_TIMEOUT_S: Final = 30.0
@@ -55,7 +55,7 @@ def make_plan(location: str | os.PathLike[str] | None, keywords: Mapping[str, An
     if keywords.keys() == {"data_dir"}:
         return Plan(Path(os.path.realpath(expand_home(keywords["data_dir"]))), Terms(trimaran.__version__, {}))
     # Only now, because they load the interfaces of all plugins.
-    from trimaran_client.shared.settings import comparable, pickled
+    from trimaran_host.shared.settings import comparable, pickled
     from trimaran_settings.keywords import resolve, without_file
     from trimaran_settings.paths import with_absolute_paths
 

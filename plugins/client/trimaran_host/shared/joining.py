@@ -18,9 +18,9 @@ from trimaran_client.file_locks import is_locked
 from trimaran_client.log_relay import LOG
 from trimaran_client.remote.endpoint import parse_endpoint
 from trimaran_client.remote.visits import Visits
-from trimaran_client.shared.plan import Plan
-from trimaran_client.shared.run_directory import POLL_S, ClientFile, RunDirectory
-from trimaran_client.shared.terms import StoreConflictError, Terms, has_server, read_terms, write_terms
+from trimaran_host.shared.plan import Plan
+from trimaran_host.shared.run_directory import POLL_S, ClientFile, RunDirectory
+from trimaran_host.shared.terms import StoreConflictError, Terms, has_server, read_terms, write_terms
 
 
 class Entry:

@@ -25,10 +25,10 @@ from trimaran.disk.forks import release_in_children
 from trimaran.failures import StartupError
 from trimaran_client.file_locks import NO_FORK, LockFile
 from trimaran_client.log_relay import LOG
-from trimaran_client.shared.plan import Plan
-from trimaran_client.shared.run_directory import RunDirectory
-from trimaran_client.shared.terms import FIRST_RELEASE
 from trimaran_client.system import NO_SIGNAL, SYSTEM
+from trimaran_host.shared.plan import Plan
+from trimaran_host.shared.run_directory import RunDirectory
+from trimaran_host.shared.terms import FIRST_RELEASE
 
 _BOOTSTRAP: Final = (
     "import os; os.fork() and os._exit(0); import gc, pickle, sys; gc.disable(); "

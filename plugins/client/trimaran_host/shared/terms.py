@@ -18,7 +18,7 @@ from typing import Final, NamedTuple
 
 from trimaran.disk.fsync import replace_file
 from trimaran.failures import StartupError
-from trimaran_client.shared.run_directory import RunDirectory
+from trimaran_host.shared.run_directory import RunDirectory
 
 #: The release whose files and launch request all later ones use. It accepts no other version, and no pending settings.
 FIRST_RELEASE: Final = "0.5.0"

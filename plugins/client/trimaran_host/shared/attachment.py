@@ -29,13 +29,13 @@ from trimaran_client.log_relay import LOG
 from trimaran_client.remote.endpoint import ServerEndpoint, request_socket
 from trimaran_client.remote.failures import DialFailed
 from trimaran_client.remote.retrying import Backoff
-from trimaran_client.shared.joining import Entry
-from trimaran_client.shared.launch import EXIT_S, launch, wait_for_exit
-from trimaran_client.shared.plan import Plan
-from trimaran_client.shared.restarts import Restarts
-from trimaran_client.shared.run_directory import POLL_S, ClientFile, RunDirectory
-from trimaran_client.shared.terms import has_server, server_stopped
 from trimaran_client.system import SYSTEM
+from trimaran_host.shared.joining import Entry
+from trimaran_host.shared.launch import EXIT_S, launch, wait_for_exit
+from trimaran_host.shared.plan import Plan
+from trimaran_host.shared.restarts import Restarts
+from trimaran_host.shared.run_directory import POLL_S, ClientFile, RunDirectory
+from trimaran_host.shared.terms import has_server, server_stopped
 
 #: A host that dies this often before it is ready was not just killed.
 _LAUNCHES_MAX: Final = 3

@@ -22,10 +22,10 @@ from trimaran_client.backend import CALL_METADATA
 from trimaran_client.log_relay import LOG
 from trimaran_client.remote.caller import RemoteCaller
 from trimaran_client.remote.retrying import Backoff
-from trimaran_client.shared.counters import FORMAT, SIZE_BYTES, SOCKET, slot_of
-from trimaran_client.shared.run_directory import ClientFile, RunDirectory
 from trimaran_client.system import SYSTEM, SharedSocket
 from trimaran_client.values import KeyValue
+from trimaran_host.shared.counters import FORMAT, SIZE_BYTES, SOCKET, slot_of
+from trimaran_host.shared.run_directory import ClientFile, RunDirectory
 from trimaran_support.socket_paths import socket_address
 
 BYTES_MAX: Final = 16 << 20

@@ -15,13 +15,13 @@ from trimaran_client.log_relay import LOG
 from trimaran_client.loop_clock import keep_loop_running
 from trimaran_client.remote.connecting import RemoteClient, connect
 from trimaran_client.remote.endpoint import parse_endpoint
-from trimaran_client.shared.attachment import Attachment
-from trimaran_client.shared.launch import HOSTED
-from trimaran_client.shared.notices import NoticeReader
-from trimaran_client.shared.plan import OPEN_TIMEOUT_S, Plan, make_plan
-from trimaran_client.shared.read_cache import cache_reads
-from trimaran_client.shared.run_directory import RunDirectory
 from trimaran_client.timeouts import GRACE_S, TIMEOUT_S
+from trimaran_host.shared.attachment import Attachment
+from trimaran_host.shared.launch import HOSTED
+from trimaran_host.shared.notices import NoticeReader
+from trimaran_host.shared.plan import OPEN_TIMEOUT_S, Plan, make_plan
+from trimaran_host.shared.read_cache import cache_reads
+from trimaran_host.shared.run_directory import RunDirectory
 
 if TYPE_CHECKING:
     from trimaran_settings.model import NodeSettings

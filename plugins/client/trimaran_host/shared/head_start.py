@@ -13,12 +13,12 @@ from contextlib import ExitStack, contextmanager, suppress
 
 from trimaran.failures import StartupError
 from trimaran_client.file_locks import is_locked
-from trimaran_client.shared.joining import Entry
-from trimaran_client.shared.launch import HOSTED, launched
-from trimaran_client.shared.plan import Plan, is_config_file, make_plan
-from trimaran_client.shared.run_directory import POLL_S, RunDirectory
-from trimaran_client.shared.terms import has_server, read_terms
 from trimaran_client.timeouts import GRACE_S
+from trimaran_host.shared.joining import Entry
+from trimaran_host.shared.launch import HOSTED, launched
+from trimaran_host.shared.plan import Plan, is_config_file, make_plan
+from trimaran_host.shared.run_directory import POLL_S, RunDirectory
+from trimaran_host.shared.terms import has_server, read_terms
 from trimaran_support.locations import expand_home
 
 
