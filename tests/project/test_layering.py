@@ -58,6 +58,7 @@ INSIDERS = {
     "trimaran_host.closed_store": _FORMATS,
     "trimaran_host.counters": "must act in the very step in which the store commits",
     "trimaran_host.rollback": "reads the member's versions, which a policy may hide from the program",
+    "trimaran_host.starting.sequence": "records which observers are required",
     "trimaran_snapshot.etcd_database": _FORMATS,
     "trimaran_snapshot.etcd_deadlines": _FORMATS,
     "trimaran_snapshot.etcd_dump": _FORMATS,
@@ -159,6 +160,12 @@ def test_pure_code_imports_no_io(folder: Path) -> None:
 @pytest.mark.parametrize("duty", ["auto_compaction", "corruption", "promotion", "reach", "space_alarm", "verdict"])
 def test_duty_imports_no_io(duty: str) -> None:
     assert not [name for name in imports(UNITS["trimaran_parts.upkeep"] / f"{duty}.py") if name.split(".")[0] in WORLD]
+
+
+@pytest.mark.parametrize("module", ["decision", "terms"])
+def test_decisions_of_a_shared_store_import_no_io(module: str) -> None:
+    names = imports(PLUGINS["trimaran_host"] / "shared" / f"{module}.py")
+    assert not [name for name in names if name.split(".")[0] in {*WORLD, "pathlib", "trimaran_client"}]
 
 
 def test_client_takes_clocks_and_randomness_from_its_system() -> None:

@@ -123,7 +123,7 @@ class Node(Failures):
         self.reclaimer = parts.reclaimer(member, stores, store_work, self.in_turn)
         self.space = parts.space_keeper(member, stores, store_work)
         self.disk = DiskMonitor(member, stores.data_dir, store_work.files, self._files_lost)
-        self._policies = policies
+        self.policies = policies
         self.pipeline = policies.make_pipeline(member, self._auth, self.arrive)
         for service in (cluster, kv, lease, watch):
             self.pipeline.serve(service.handlers(member))
@@ -204,7 +204,7 @@ class Node(Failures):
         return not problem, problem
 
     def _write_problem(self) -> str:
-        return self.progress.problem or self._policies.problem
+        return self.progress.problem or self.policies.problem
 
     def condition(self) -> Condition:
         member = self.member
@@ -215,7 +215,7 @@ class Node(Failures):
         return Condition(alarms, member.has_leader, member.is_learner, stopped, self._write_problem(), is_repairing)
 
     def figures(self) -> Sequence[Family]:
-        return [*self._parts.metrics(self), *self._policies.metrics(), *(self.tasks.metrics() if self.tasks else ())]
+        return [*self._parts.metrics(self), *self.policies.metrics(), *(self.tasks.metrics() if self.tasks else ())]
 
     def follow(self) -> RequestTraces:
         return self.member.start_tracing(time.time_ns)
@@ -234,7 +234,7 @@ class Node(Failures):
             self._nursery = nursery
             self._turn.running = True
             nursery.start_soon(self._tick)
-            self._policies.serve(nursery)
+            self.policies.serve(nursery)
             try:
                 await self._turns()
             finally:
@@ -382,7 +382,7 @@ class Node(Failures):
         if self.member.machine.members or not self.engine.stores_data:
             self._publication.propose()
         await published.wait()
-        self._policies.compare()
+        self.policies.compare()
         # A learner refuses most requests, so a member that is about to be promoted does not serve yet.
         is_promoted_soon = self._rejoins and self.config.learner_policy.mode is LearnerMode.AUTO_PROMOTE
         while is_promoted_soon and self.member.is_learner:  # noqa: ASYNC110 - once per join

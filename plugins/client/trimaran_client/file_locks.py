@@ -76,7 +76,7 @@ def is_locked(path: Path) -> bool:
     try:
         with NO_FORK, LockFile(path, os.open(path, os.O_RDONLY)) as file:
             return not file.try_lock(fcntl.LOCK_SH)
-    except FileNotFoundError:
+    except (FileNotFoundError, NotADirectoryError):
         return False
 
 

@@ -26,19 +26,25 @@ import trimaran
 from trimaran.failures import StartupError, failures_of
 from trimaran.hooks.loader import Plugins
 from trimaran.node import ConfigError, NodeConfig
-from trimaran_client.file_locks import LockFile, is_locked
+from trimaran_client.file_locks import LockFile
 from trimaran_host.closed_store import guest_settings
 from trimaran_host.ports import record_ports
 from trimaran_host.process import tune_process
 from trimaran_host.rollback import finish_downgrade, wait_for_rollback
+from trimaran_host.shared.decision import Role, Step
+from trimaran_host.shared.earlier_releases import PROTOCOL, series
 from trimaran_host.shared.launch import HOSTED
-from trimaran_host.shared.notices import NoticeWriter
+from trimaran_host.shared.notices import NoticeLog
+from trimaran_host.shared.participant import Participant
 from trimaran_host.shared.run_directory import RunDirectory, write_failure
-from trimaran_host.shared.terms import FIRST_RELEASE, NO_DIGEST, StoreConflictError, Terms, read_terms, series
+from trimaran_host.shared.terms import StoreConflictError, Terms
 from trimaran_host.sharing import POLL_S, RETRY_S, sharing, wait_for_lock
+from trimaran_host.starting.logs import node_logger
 from trimaran_host.starting.program import run_node
+from trimaran_host.starting.sequence import not_protecting
 from trimaran_host.succession import succeed
 from trimaran_settings.keywords import Resolved, resolve
+from trimaran_settings.model import LOG_LEVELS
 from trimaran_support.draining import drain_all
 from trimaran_support.log_output import drain_outputs
 
@@ -69,11 +75,12 @@ def main(
     signal.signal(signal.SIGTERM, signal.SIG_DFL)
     logging.basicConfig(format="%(asctime)s [%(process)d] %(levelname)s %(message)s")
     _LOG.setLevel(logging.DEBUG)  # `log_level` filters
-    host, code = _Host(run, lock, is_for_guests=is_for_guests), 0
+    role = Role.HOST_FOR_COMMANDS if is_for_guests else Role.SUCCESSOR if pending else Role.HOST
+    host, code = _Host(run, lock, role, Terms(**pending) if pending else Terms(version, {})), 0
     try:
         threading.Thread(target=host.watch, name="trimaran-clients", daemon=True).start()
         resolved = guest_settings(run) if is_for_guests else _resolved(run.data_dir, version, settings)
-        trio.run(host.run, resolved, Terms(**pending) if pending else None)
+        trio.run(host.run, resolved)
         _report(None)  # in case it was stopped before it was ready
     except BaseException as group:
         error, code = failures_of(group)[0], 1
@@ -86,7 +93,7 @@ def main(
 
 
 def _resolved(data_dir: Path, version: str, settings: bytes) -> Resolved:
-    if series(version) != series(FIRST_RELEASE):
+    if series(version) != series(PROTOCOL):
         raise StoreConflictError(
             f"the program runs trimaran {version}, but {trimaran.__version__} is installed now: restart all processes "
             "that have the store open"
@@ -127,48 +134,48 @@ def _report(failure: dict[str, str] | None) -> None:
 
 
 class _Host:
-    def __init__(self, run: RunDirectory, lock: int, *, is_for_guests: bool) -> None:
-        self._run = run
-        self._is_for_guests = is_for_guests
+    def __init__(self, run: RunDirectory, lock: int, role: Role, terms: Terms) -> None:
+        self._run, self._role, self._terms = run, role, terms
         self.lock = LockFile(run.host_lock, lock)
-        #: The same file, under the name that it has until a successor takes over.
-        self._early_lock = LockFile(run.next_lock, lock)
         #: What a stop cancels: the whole start, which may wait for other members; later only the wait for the stop.
         self._until_stop = trio.CancelScope()
         self._ready = threading.Event()
 
-    async def run(self, resolved: Resolved, pending: Terms | None) -> None:
+    async def run(self, resolved: Resolved) -> None:
         gc.freeze()
         tune_process()
         gc.enable()
-        if pending is not None:
+        if is_successor := self._role is Role.SUCCESSOR:
             write_failure(self.lock, "")  # an earlier successor may have left its error
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._stop_on_signal)
             with self._until_stop:
-                if pending is None or await succeed(self._run, pending, resolved):
+                if not is_successor or await succeed(Participant(self._run, self._terms, self.lock.fileno()), resolved):
                     await self._serve(resolved)
             nursery.cancel_scope.cancel()
         _LOG.info("stopped")
 
     async def _serve(self, resolved: Resolved) -> None:
-        run = self._run
-        _LOG.addHandler(NoticeWriter(run))
+        run, values, terms = self._run, resolved.values, self._run.read_terms() or self._terms
+        log = NoticeLog(node_logger(values), run, values["name"], LOG_LEVELS[values["log_level"]])
         record_ports(run, resolved.config)
-        if self._is_for_guests:
+        run.clear_waived()
+        if self._role is Role.HOST_FOR_COMMANDS:
             self._guest_lock = await wait_for_lock(run, run.guest_lock)  # until the process exits
-        elif read_terms(run).digest == NO_DIGEST:  # this release was installed under a running program
+        elif series(terms.version) < series(trimaran.__version__):  # this release was installed under a running program
             resolved = resolved._replace(config=replace(resolved.config, keeps_version=True))
-        async with run_node(None, None, lambda: resolved) as node:
+        async with run_node(None, log, lambda: resolved) as node:
             self._until_stop = trio.CancelScope()
             gc.freeze()
             write_failure(self.lock, "")
+            with suppress(OSError):  # then all of them count
+                run.waive(terms, not_protecting(node, resolved.config))
             async with sharing(node, run, self.lock, is_programs_own=True):
                 _LOG.info("ready version=%s", trimaran.__version__)
                 _report(None)
                 self._ready.set()
                 with self._until_stop:
-                    await wait_for_rollback(run, node)
+                    await wait_for_rollback(run, node, terms)
                 await finish_downgrade(node)
                 await drain_all(node.frontends)
 
@@ -179,16 +186,17 @@ class _Host:
                 self._until_stop.cancel()
 
     def watch(self) -> None:
-        """On its own thread, so that the process ends even if a plugin or the disk blocks the node."""
+        """On its own thread, so that the process ends even if a plugin or the disk blocks the node. It never takes over."""
+        watcher = Participant(self._run, self._terms, self.lock.fileno())
         for _ in self._polls():
             self._rotate_log()
             try:
-                if reason := self._reason_to_stop():
+                if (step := watcher.turn(self._role, is_pausing=True)) is not Step.WAIT:
                     break
             except (OSError, StartupError) as error:
                 _LOG.warning("clients_unknown reason=%s", error)
                 time.sleep(RETRY_S)
-        _LOG.info("stopping: %s", reason)
+        _LOG.info("stopping: %s", "it is no longer needed" if step is Step.EXIT else "its lock was replaced or removed")
         os.kill(os.getpid(), signal.SIGTERM)
         time.sleep(_STOP_S)
         _LOG.error("the node has not stopped within %g s", _STOP_S)
@@ -203,18 +211,6 @@ class _Host:
         while True:
             yield
             time.sleep(_EARLY_POLL_S if time.monotonic() < early_until else POLL_S)
-
-    def _reason_to_stop(self) -> str:
-        run = self._run
-        if not (self._early_lock.is_in_place() or self.lock.is_in_place()):
-            return "its lock was replaced or removed"
-        if self._is_for_guests and is_locked(run.next_lock):
-            return "a program is opening the store"
-        is_used = run.has_guests if self._is_for_guests else run.has_clients
-        if is_used() or (lock := run.try_lock(run.join_lock)) is None:
-            return ""
-        with lock:
-            return "" if is_used() else "there is no client"
 
     def _rotate_log(self) -> None:
         with suppress(OSError):  # the log continues in the same file

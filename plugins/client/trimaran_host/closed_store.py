@@ -5,16 +5,15 @@ It has no listener, runs no task, and upgrades nothing. A check that it cannot l
 
 from __future__ import annotations
 
-import ast
 from dataclasses import replace
-from typing import Any, Final
+from typing import Final
 
 from trimaran.api.policy import Request
 from trimaran.disk.datadir import read_format
 from trimaran.node import ConfigError
 from trimaran.runtime.storage.repair_files import read_peers
+from trimaran_host.shared.earlier_releases import outdates_record, parsed
 from trimaran_host.shared.run_directory import RunDirectory
-from trimaran_host.shared.terms import NO_DIGEST, read_terms
 from trimaran_settings.keywords import Resolved, resolve
 from trimaran_settings.record import FILE, Record, make_record, read_record
 
@@ -58,30 +57,12 @@ def closed_store(request: Request) -> str | None:
 
 
 def _newest_record(run: RunDirectory) -> Record:
-    """Release 0.5 writes no record, but the terms of a shared store have most of it."""
-    terms, path = read_terms(run) if run.terms.exists() else None, run.data_dir / FILE
-    is_first_release = terms is not None and terms.digest == NO_DIGEST
-    is_outdated = is_first_release and path.exists() and run.terms.stat().st_mtime > path.stat().st_mtime
+    terms = run.read_terms()
+    is_outdated = terms is not None and outdates_record(terms.version, run.terms, run.data_dir / FILE)
     if not is_outdated and (record := read_record(run.data_dir)):
         return record
-    given: dict[str, Any] = {}
-    options: dict[str, dict[str, Any]] = {}
-    for name, text in terms.settings.items() if terms else ():
-        table, _, option = name.rpartition(".")
-        (options.setdefault(table, {}) if table else given)[option] = _value(text)
-    if "observer.audit" in options:
-        named = given.get("observers", ())
-        named = tuple(named.split(",")) if isinstance(named, str) else named
-        given["observers"] = list(dict.fromkeys([*(named if isinstance(named, tuple) else [named]), "audit"]))
+    given, options = parsed(terms.settings if terms else {})
     record = make_record(given, options, has_network=any(name.startswith("listen_") for name in given))
     if terms is None:  # nothing is known about the program's checks
         record.incomplete.append("admission")
     return record._replace(settings=record.settings | {"auto_compaction_retention": "0"})
-
-
-def _value(text: str) -> Any:
-    """An opaque object if the text is a hash, or the name of a function."""
-    try:
-        return text if text.startswith("/") else ast.literal_eval(text)
-    except (ValueError, SyntaxError):
-        return object()

@@ -10,8 +10,9 @@ from typing import Final
 from trimaran.hooks.frontend import FrontendError
 from trimaran.node import NodeConfig
 from trimaran_etcd.listeners import open_listeners
+from trimaran_host.shared import earlier_releases as earlier
 from trimaran_host.shared.run_directory import RunDirectory
-from trimaran_host.shared.terms import NO_DIGEST, Terms
+from trimaran_host.shared.terms import Terms
 
 _FILE: Final = "ports"
 
@@ -24,25 +25,21 @@ def record_ports(run: RunDirectory, config: NodeConfig) -> None:
 
 def check_new_ports(run: RunDirectory, config: NodeConfig, running: Terms) -> None:
     """Raises FrontendError."""
-    if (held := _held_ports(run, running)) is not None:
+    try:
+        held = None if earlier.is_first(running.version) else list(json.loads((run.path / _FILE).read_text()))
+    except (OSError, ValueError, TypeError):
+        held = None
+    if held is not None:
         urls = [url for url in (*_frontend_urls(config), *config.listen_peer_urls) if _port(url) not in held]
-    else:  # the terms have its URLs or a hash of them, except those of an initial cluster
-        known = "".join(text for name, text in running.settings.items() if "listen_" in name)
-        held = re.findall(r"([^:/']+)/?'", known)
-        urls = [] if "<hash" in known else [url for url in _frontend_urls(config) if _port(url) not in held]
+    else:
+        held = earlier.listening_ports(running.settings)
+        urls = [url for url in _frontend_urls(config) if held is not None and _port(url) not in held]
     for url in sorted({url.replace("s://", "://", 1) for url in urls if url.startswith(("http", "unix"))}):
         try:
             for listener in open_listeners([url]):
                 listener.close()
         except FrontendError as error:  # its advice is only for client URLs
             raise FrontendError(f"cannot listen on {url}: {error.__cause__ or error}") from error
-
-
-def _held_ports(run: RunDirectory, running: Terms) -> list[str] | None:
-    """None if they are unknown, as for a host of release 0.5."""
-    with suppress(OSError, ValueError, TypeError):
-        return None if running.digest == NO_DIGEST else list(json.loads((run.path / _FILE).read_text()))
-    return None
 
 
 def _frontend_urls(config: NodeConfig) -> list[str]:

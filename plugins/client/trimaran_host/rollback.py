@@ -1,4 +1,4 @@
-"""Hands the store back to release 0.5, whose clients start no successor (succession.py) and cannot open newer data."""
+"""Hands the store back to an earlier release, whose clients never replace a newer host, and may be unable to open its data."""
 
 from __future__ import annotations
 
@@ -12,41 +12,45 @@ from trimaran.api.errors import ApiError
 from trimaran.api.messages import DowngradeRequest
 from trimaran.failures import StartupError
 from trimaran.runtime.node import Node
+from trimaran.state.version import Version
 from trimaran_client.embedded.task_calls import LocalUnaryCall
+from trimaran_host.shared.earlier_releases import CLUSTER_VERSIONS, series
 from trimaran_host.shared.run_directory import RunDirectory
-from trimaran_host.shared.terms import NO_DIGEST, read_terms, write_terms
+from trimaran_host.shared.terms import Terms
 from trimaran_host.sharing import POLL_S, RETRY_S, wait_for_lock
 
-_FIRST_CLUSTER_VERSION: Final = "3.7.5"
 _CLIENTS_POLL_S: Final = 1.0
 _DOWNGRADE_S: Final = 10.0
 _LOG: Final = logging.getLogger("trimaran")
 
 
-async def wait_for_rollback(run: RunDirectory, node: trimaran.node.Node) -> None:
-    """Returns once the terms and the data are those of release 0.5, because all clients are. The host must then stop."""
+async def wait_for_rollback(run: RunDirectory, node: trimaran.node.Node, own: Terms) -> None:
+    """Returns once the terms and the data are those of an earlier release, because all clients have those terms."""
+    older = [own.stated_by(version) for version in CLUSTER_VERSIONS if series(version) < series(own.version)]
 
-    def is_due() -> bool:
-        are_all_older = run.has_client_with(NO_DIGEST) and run.client_digests() == {NO_DIGEST}  # cheaper check first
-        return are_all_older and read_terms(run).digest != NO_DIGEST
+    def wanted() -> Terms | None:
+        clients = run.observe_locks().clients
+        return next((terms for terms in older if clients == {terms.digest}), None)
 
     member, is_own_downgrade = cast(Node, node).member, False
     while True:
         await trio.sleep(_CLIENTS_POLL_S)
         try:
-            if not await trio.to_thread.run_sync(is_due, abandon_on_cancel=True):
+            if (terms := await trio.to_thread.run_sync(wanted, abandon_on_cancel=True)) is None:
                 if is_own_downgrade:  # a newer client has joined meanwhile
                     is_own_downgrade = False
                     await _downgrade(node, DowngradeRequest(action=DowngradeRequest.CANCEL))
                 continue
-            if member.is_alone and member.machine.version.target is None:  # a cluster's version is left to its operator
-                await _downgrade(node, DowngradeRequest(action=DowngradeRequest.ENABLE, version=_FIRST_CLUSTER_VERSION))
+            version = Version(*CLUSTER_VERSIONS[terms.version])
+            # A cluster's version is left to its operator.
+            if member.is_alone and member.machine.version.target is None and member.storage_version > version:
+                await _downgrade(node, DowngradeRequest(action=DowngradeRequest.ENABLE, version=str(version)))
                 is_own_downgrade = True
             await finish_downgrade(node)
-            if str(member.storage_version) == _FIRST_CLUSTER_VERSION:
+            if member.storage_version <= version:
                 with await wait_for_lock(run, run.join_lock):
-                    if is_due():
-                        write_terms(run, read_terms(run).for_first_release())
+                    if wanted() == terms and run.read_terms() == own:
+                        run.write_terms(terms)
                         _LOG.info("stopping: all clients run an older release")
                         return
         except (OSError, ApiError, StartupError) as error:

@@ -4,23 +4,37 @@ from __future__ import annotations
 
 import os
 from collections.abc import AsyncIterator, Mapping
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from pathlib import Path
 from typing import Any, Final
 
 import trio
 
 import trimaran
 from trimaran.disk.datadir import is_open_here
+from trimaran.disk.fsync import replace_file
 from trimaran.failures import StartupError, failures_of
 from trimaran.node import Node
 from trimaran_client.file_locks import LockFile
+from trimaran_host.shared.decision import Role
+from trimaran_host.shared.earlier_releases import omits_backup_mark
+from trimaran_host.shared.participant import Participant
 from trimaran_host.shared.run_directory import RunDirectory
 from trimaran_host.shared.settings import comparable
-from trimaran_host.shared.terms import Terms, write_terms
-from trimaran_host.sharing import sharing, wait_for_lock
+from trimaran_host.shared.terms import Terms
+from trimaran_host.sharing import patience, sharing
+from trimaran_settings.backup_mark import HAD_BACKUP, is_unrelated_to_backup
 
 #: How often a server checks its run directory, and how long it waits for a removal to finish.
 _REMOVAL_S: Final = 1.0
+
+
+def mark_earlier_backup(data_dir: Path) -> None:
+    """Call this before the start, which reports a store that still counts as unrelated to its backup."""
+    with suppress(OSError, StartupError):
+        left = RunDirectory(data_dir).read_terms() if is_unrelated_to_backup(data_dir) else None
+        if left and left.is_server and omits_backup_mark(left.version, left.settings):
+            replace_file(data_dir / HAD_BACKUP, b"")
 
 
 @asynccontextmanager
@@ -46,9 +60,10 @@ async def _share_until(node: Node, run: RunDirectory, terms: Terms, started: tri
         while not stopping.is_set() and os.path.samestat(run.data_dir.stat(), directory):
             async with AsyncExitStack() as stack:
                 run.create()
-                with await wait_for_lock(run, run.join_lock):
-                    lock = stack.enter_context(await wait_for_lock(run, run.host_lock))
-                    write_terms(run, terms)
+                stack.callback((server := Participant(run, terms)).close)
+                with patience(run.host_lock):
+                    await server.next_step(Role.SERVER)
+                lock = stack.enter_context(server.take_lock())
                 await stack.enter_async_context(sharing(node, run, lock, is_programs_own=False))
                 started.set()
                 await _until_removed(lock, stopping)

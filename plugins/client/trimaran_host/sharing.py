@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager, suppress
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import asynccontextmanager, contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -141,9 +141,17 @@ async def _revoke(node: Node, lease_id: int) -> None:
         node.log.warning("dead_client_not_released", reason=f"{error}: lease {lease_id:x} lasts until its TTL")
 
 
-async def wait_for_lock(run: RunDirectory, path: Path) -> LockFile:
+@contextmanager
+def patience(lock: Path) -> Iterator[None]:
+    """Limits the wait for a lock that other processes hold only for a moment."""
     with trio.move_on_after(_PATIENCE_S):
+        yield
+        return
+    raise StartupError(f"another process holds {lock}")
+
+
+async def wait_for_lock(run: RunDirectory, path: Path) -> LockFile:
+    with patience(path):
         while (lock := run.try_lock(path)) is None:  # noqa: ASYNC110  # a wait for flock cannot be cancelled
             await trio.sleep(POLL_S)
-        return lock
-    raise StartupError(f"another process holds {path}")
+    return lock

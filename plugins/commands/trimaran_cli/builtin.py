@@ -109,6 +109,11 @@ GROUPS: Final = {
         ),
         Command("key", "Show the keys that members use to identify each other.", "trimaran_cli.key:key"),
         Command("encryption", "Manage the keys for encryption at rest.", "trimaran_cli.encryption:encryption"),
+        Command(
+            "forget",
+            "Remove protections from the record of the embedded or shared store in DATA_DIR.",
+            "trimaran_cli.forget:forget",
+        ),
     ),
     "Extend and test": (
         Command("plugins", "List the installed plugins.", "trimaran_cli.plugins:plugins"),
@@ -123,12 +128,25 @@ GROUPS: Final = {
 }
 #: Names added after the commands hook was released. They yield to the plugins and abbreviations that were in use then.
 LATER_NAMES: Final = frozenset(
-    {"backup", "dead-letter", "doctor", "export", "history", "import", "list", "ls", "revert", "salvage", "top"}
+    {
+        "backup",
+        "dead-letter",
+        "doctor",
+        "export",
+        "forget",
+        "history",
+        "import",
+        "list",
+        "ls",
+        "revert",
+        "salvage",
+        "top",
+    }
 )
 #: These commands do not just talk to a server, so Windows lacks them.
 POSIX_ONLY: Final = frozenset({
-    "backup", "cluster", "config", "console", "encryption", "key", "keygen", "migrate", "plugin", "plugins", "salvage",
-    "serve", "sim",
+    "backup", "cluster", "config", "console", "encryption", "forget", "key", "keygen", "migrate", "plugin", "plugins",
+    "salvage", "serve", "sim",
 })  # fmt: skip
 
 

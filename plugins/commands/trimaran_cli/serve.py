@@ -22,7 +22,7 @@ from trimaran_cli.memory import keep_freed_memory
 from trimaran_cli.settings import SettingsCommand, doubtful, not_followed, refuse_variables, serve_flags, with_places
 from trimaran_cli.supervisor import Supervisor
 from trimaran_host.process import tune_process
-from trimaran_host.server import sharing_as_server
+from trimaran_host.server import mark_earlier_backup, sharing_as_server
 from trimaran_host.starting.discovery import Discovery
 from trimaran_host.starting.sequence import start_node
 from trimaran_settings.build import node_config as node_config
@@ -62,6 +62,7 @@ def serve(
     report.log_to(log)
     keep_freed_memory()
     tune_process()
+    mark_earlier_backup(config.data_dir)
     try:
         trio.run(_serve, config, discovery, log, flags)
     except BaseExceptionGroup as group:

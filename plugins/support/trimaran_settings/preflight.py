@@ -89,6 +89,13 @@ async def check_plugins(config: NodeConfig, plugins: Plugins, log: Logger) -> No
         _check_frontends(config, plugins)
 
 
+async def are_required(observers: list[Any], config: NodeConfig, plugins: Plugins, log: Logger) -> list[bool]:
+    """Open and close these observers, to see which are required. Raises PluginError."""
+    only_observers = replace(config, authorization=(RBAC,), admission=(), observers=observers)
+    async with open_policies(only_observers, plugins, log, PARTS.observers) as policies:
+        return policies.are_required
+
+
 def _check_frontends(config: NodeConfig, plugins: Plugins) -> None:
     for pages in map(plugins.pages, config.pages):
         pages.open(PagesOptions({}, make_options(pages, config.plugin_options.get(f"pages.{pages.name}", {}))))

@@ -1,13 +1,14 @@
-"""The file `trimaran.settings`, from which a command can open a closed store as its program last did.
+"""The file `trimaran.settings`, from which a command can open a closed store as its program did.
 
 It has the storage, limits and checks, as JSON. It has no listeners, tasks, Python objects or secrets.
+Invariant: a protection (protections.py) leaves it only if another of its kind replaces it, or through `forget`.
 """
 
 from __future__ import annotations
 
 import json
 import os
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final, NamedTuple
@@ -16,6 +17,9 @@ from trimaran.disk.datadir import is_used
 from trimaran.disk.fsync import fsync_dir, fsync_file, replace_file
 from trimaran.hooks.storage import StorageError
 from trimaran.node import ConfigError, NodeConfig
+from trimaran_settings import protections
+from trimaran_settings.backup_mark import HAD_BACKUP
+from trimaran_settings.protections import BACKUP, BACKUP_KEY, named, selection_of, table_of
 from trimaran_support.secrets import without_secrets
 
 FILE: Final = "trimaran.settings"
@@ -25,13 +29,11 @@ _KINDS: Final = {
     "storage": "storage",
     "log_storage": "storage",
     "wrappers": "wrapper",
-    "authorization": "authorizer",
-    "admission": "admission",
-    "observers": "observer",
     "services": "services",
-    "auth_passwords": "auth",
-    "auth_callers": "auth",
+    **protections.SETTINGS,
 }
+#: Replaces the first byte of a record that could not be updated.
+_OUTDATED: Final = b"!"
 
 
 class Record(NamedTuple):
@@ -40,6 +42,17 @@ class Record(NamedTuple):
     settings: dict[str, Any]
     incomplete: list[str]
     has_network: bool
+    protections: list[str]
+
+    def listed(self, setting: str) -> list[str]:
+        return [name for name in self.settings.get(setting, "").split(",") if name]
+
+    def with_protections(self, names: list[str]) -> Record:
+        """Without a required observer, commands must not change keys, just as without an admission check."""
+        missing = {setting for setting, plugin in map(selection_of, names) if plugin not in self.listed(setting)}
+        missing = {"admission" if each == "observers" else each for each in missing} & protections.SETTINGS.keys()
+        others = [each for each in self.incomplete if each not in protections.SETTINGS]
+        return self._replace(incomplete=[*others, *sorted(missing)], protections=names)
 
 
 def make_record(given: Mapping[str, Any], options: Mapping[str, Mapping[str, Any]], *, has_network: bool) -> Record:
@@ -47,9 +60,7 @@ def make_record(given: Mapping[str, Any], options: Mapping[str, Mapping[str, Any
     tables: dict[str, Mapping[str, Any]] = {}
     incomplete = []
     for name, kind in _KINDS.items():
-        if not (value := given.get(name)):
-            continue
-        plugins = value if isinstance(value, list | tuple) else [value]
+        plugins = _as_list(given.get(name))
         kept = [
             each for each in plugins if isinstance(each, str) and _is_public(kind, options.get(f"{kind}.{each}", {}))
         ]
@@ -58,7 +69,19 @@ def make_record(given: Mapping[str, Any], options: Mapping[str, Mapping[str, Any
         if len(kept) < len(plugins):
             incomplete.append(name)
         tables |= {table: options[table] for each in kept if (table := f"{kind}.{each}") in options}
-    return Record(settings | {"plugin_options": tables}, incomplete, has_network)
+    return Record(settings | {"plugin_options": tables}, incomplete, has_network, [])
+
+
+def _as_list(value: Any) -> list[Any]:
+    return list(value) if isinstance(value, list | tuple) else [value] if value else []
+
+
+def selected_protections(config: NodeConfig) -> list[str]:
+    """Includes all observers, because only an open one says whether it is required."""
+    names = [name for setting in protections.SETTINGS for name in named(setting, _as_list(getattr(config, setting)))]
+    options = config.plugin_options.get("tasks.backup", {})
+    has_key = bool(options.get("key_file") or options.get("key-file"))
+    return names + ([BACKUP, *[BACKUP_KEY] * has_key] if "backup" in config.tasks else [])
 
 
 def _is_public(kind: str, options: Mapping[str, Any]) -> bool:
@@ -77,39 +100,106 @@ def _encoded(value: Any) -> bytes:
     return json.dumps(value, default=lambda each: str(Path(each).absolute()), indent=2).encode()
 
 
-def write_record(config: NodeConfig) -> None:
-    """For a node that has started. Raises OSError."""
+def _path(data_dir: Path) -> Path:
+    """A member without stores of its own, as over PostgreSQL, leaves its data directory unused."""
+    return data_dir / FILE if is_used(data_dir) else data_dir / "trimaran.run" / FILE
+
+
+def write_record(config: NodeConfig, protecting: list[str], lacking: list[str]) -> None:
+    """For a node that has started: its own settings, and the recorded protections that it is `lacking`. Raises OSError."""
     given = {name: getattr(config, name) for name in (*_VALUES, *_KINDS)}
     record = make_record(given, config.plugin_options, has_network=config.has_network)
     if config.keeps_history or config.auto_compaction_retention:
         record.settings["auto_compaction_retention"] = "0"  # the program's next run applies its retention
-    path, content = config.data_dir / FILE, _encoded(record._asdict())
+    if lacking and (earlier := _read(config.data_dir, may_be_outdated=True)):
+        _carry_over(earlier, record, lacking)
+    path, content = _path(config.data_dir), _encoded(record.with_protections([*protecting, *lacking])._asdict())
     with suppress(OSError):  # a missing or unreadable file is replaced
         if path.read_bytes() == content:
             os.utime(path)  # a command compares this time with that of the terms of release 0.5
             return
-    if is_used(config.data_dir):
+    if path.parent.is_dir():
         replace_file(path, content)
 
 
+def _carry_over(earlier: Record, record: Record, lacking: Collection[str]) -> None:
+    """The plugins keep their order, on which the decisions of authorizers depend."""
+    for setting in {setting for setting, _ in map(selection_of, lacking)} & protections.SETTINGS.keys():
+        own = record.listed(setting)
+        kept = [each for name, each in named(setting, earlier.listed(setting)).items() if name in lacking]
+        added = [] if own == [protections.DEFAULT_AUTHORIZER] else own
+        merged = dict.fromkeys([*(each for each in earlier.listed(setting) if each in own or each in kept), *added])
+        _select(record, setting, list(merged))
+    options = earlier.settings.get("plugin_options", {})
+    record.settings["plugin_options"] |= {table: options[table] for table in map(table_of, lacking) if table in options}
+
+
+def _select(record: Record, setting: str, plugins: list[str]) -> None:
+    record.settings.pop(setting, None)
+    record.settings.update({setting: ",".join(plugins)} if plugins else {})
+
+
+def forget(data_dir: Path, names: Collection[str]) -> None:
+    """Raises ConfigError, or OSError."""
+    if (record := read_record(data_dir)) is None:
+        if BACKUP in names:
+            (data_dir / HAD_BACKUP).unlink(missing_ok=True)
+        return
+    for name in names:
+        setting, plugin = selection_of(name)
+        _select(record, setting, [each for each in record.listed(setting) if each != plugin])
+        record.settings.get("plugin_options", {}).pop(table_of(name), None)
+    gone = {*names, *[BACKUP_KEY] * (BACKUP in names)}
+    record = record.with_protections([name for name in record.protections if name not in gone])
+    replace_file(_path(data_dir), _encoded(record._asdict()), like=_path(data_dir))
+
+
 def void_record(data_dir: Path) -> None:
-    """Empty the file, so that no command runs with outdated checks. This works on a full disk. Raises StorageError."""
+    """Mark the file, so that no command runs with outdated checks. This works on a full disk. Raises StorageError."""
+    path = _path(data_dir)
     try:
-        with (data_dir / FILE).open("wb") as file:
+        with open(os.open(path, os.O_WRONLY | os.O_CREAT, 0o600), "wb", buffering=0) as file:
+            try:
+                file.write(_OUTDATED)
+            except OSError:  # some file systems need space even to overwrite a byte
+                file.truncate(0)
             fsync_file(file.fileno())
-        fsync_dir(data_dir)
+        fsync_dir(path.parent)
     except OSError as error:
-        raise StorageError(f"{data_dir / FILE} is outdated, and cannot be replaced: {error}") from error
+        raise StorageError(f"{path} is outdated, and cannot be replaced: {error}") from error
 
 
 def read_record(data_dir: Path) -> Record | None:
     """None if there is none. Raises ConfigError."""
+    return _read(data_dir, may_be_outdated=False)
+
+
+def read_protections(data_dir: Path) -> list[str]:
+    """Raises ConfigError."""
+    record = _read(data_dir, may_be_outdated=True)
+    return record.protections if record else [BACKUP] * (data_dir / HAD_BACKUP).exists()
+
+
+def _read(data_dir: Path, *, may_be_outdated: bool) -> Record | None:
+    path = data_dir / FILE
     try:
-        if not (content := (data_dir / FILE).read_bytes()):
+        content = (path := _path(data_dir)).read_bytes()
+        if content in (b"", _OUTDATED) or (content.startswith(_OUTDATED) and not may_be_outdated):
             raise ValueError("the program could not record its settings")
-        found = json.loads(content)
-        return Record(dict(found["settings"]), list(found["incomplete"]), bool(found["has_network"]))
-    except FileNotFoundError:
+        found = json.loads(b"{" + content[1:] if content.startswith(_OUTDATED) else content)
+        record = Record(dict(found["settings"]), list(found["incomplete"]), bool(found["has_network"]), [])
+        names = list(map(str, found["protections"])) if "protections" in found else _implied_protections(record)
+        # Deleting the mark is how release 0.6 forgets a backup.
+        has_mark = (data_dir / HAD_BACKUP).exists() or not is_used(data_dir)
+        return record._replace(protections=[name for name in names if has_mark or name not in (BACKUP, BACKUP_KEY)])
+    except (FileNotFoundError, NotADirectoryError):
         return None
-    except (OSError, ValueError, KeyError, TypeError) as error:
-        raise ConfigError(f"{data_dir / FILE} cannot be read ({error}): start the store's program once") from error
+    except (OSError, ValueError, KeyError, TypeError, AttributeError) as error:
+        raise ConfigError(f"{path} cannot be read ({error}): start the store's program once") from error
+
+
+def _implied_protections(record: Record) -> list[str]:
+    """A record of release 0.6 names no Python object, and does not say which observers are required."""
+    names = [name for setting in protections.SETTINGS for name in named(setting, record.listed(setting))]
+    unnamed = [f"{each}=unnamed" for each in record.incomplete if each in protections.SETTINGS and each != "observers"]
+    return [*names, *unnamed, BACKUP]

@@ -48,6 +48,7 @@ class ObserverQueue(Protocol):
     """The events that wait for one observer."""
 
     name: str
+    required: bool
 
     async def close(self) -> None: ...
 
@@ -167,6 +168,11 @@ class Policies:
         """Start comparing the plugins and their rules with the leader's."""
         for agreement in self._agreements:
             agreement.compare()
+
+    @property
+    def are_required(self) -> list[bool]:
+        """For each observer, in the order of the configuration."""
+        return [queue.required for queue in self._queues]
 
     @property
     def problem(self) -> str:

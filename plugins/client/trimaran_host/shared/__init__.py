@@ -1,21 +1,23 @@
 """A store that any number of processes open by its directory. docs/design.md, "A shared store", has the reasons.
 
-One process, the *host*, runs the node: a background process (trimaran_host), or `trimaran serve`. All others are ordinary
-clients on a Unix socket. Each module imports only those above it:
+One process, the *host*, runs the node: a background process, or `trimaran serve`. All others are clients on a Unix socket.
 
-run_directory.py  the files through which the host and its clients find each other
-terms.py          the release and settings that are in force, or pending
-notices.py        passes a host's warnings to its clients' logs
-settings.py       the settings, in a form that can be compared and sent
-plan.py           from the arguments of `open_store` to what a host needs
-launch.py         starts a host
-restarts.py       the pauses between hosts that keep dying
-joining.py        a client's entry in the run directory
-head_start.py     starts a host while the client is still being imported
-attachment.py     the states of one client: waiting for a host, replacing it, leaving
-guest.py          a command's connection, which also works if the store is closed
-counters.py       the shared memory that validates cached reads
-read_cache.py     answers a repeated get without a call
-opening.py        `open_store`
-blocking.py       `open_store_blocking`
+earlier_releases.py  what differs in releases 0.5 and 0.6
+terms.py             a process's release and settings, and their standing beside those in force
+decision.py          the states of a store, and what each process does in them
+run_directory.py     the files through which the host and its clients find each other
+participant.py       the loop that carries out the decisions
+notices.py           passes a host's warnings to its clients' logs
+settings.py          the settings, in a form that can be compared and sent
+plan.py              from the arguments of `open_store` to what a host needs
+differences.py       warns about pending settings, and refuses unsafe ones
+launch.py            starts a host's process
+restarts.py          the pauses between hosts that keep dying
+head_start.py        starts a host while the client is still being imported
+attachment.py        a program's part: its errors, pauses and launches
+guest.py             a command's part, which also works if the store is closed
+counters.py          the shared memory that validates cached reads
+read_cache.py        answers a repeated get without a call
+opening.py           `open_store`
+blocking.py          `open_store_blocking`
 """

@@ -17,17 +17,17 @@ from typing import Any, Final
 import anyio
 
 import trimaran
-from trimaran.disk.datadir import is_used
 from trimaran.failures import StartupError
-from trimaran_client.file_locks import LockFile, is_locked
 from trimaran_client.remote.connecting import RemoteClient, connect
-from trimaran_client.remote.endpoint import ServerEndpoint, request_socket
+from trimaran_client.remote.endpoint import ServerEndpoint
 from trimaran_client.remote.failures import DialFailed
 from trimaran_client.system import SYSTEM
-from trimaran_host.shared.launch import launch, wait_for_exit
+from trimaran_host.shared.decision import Process, Role, Step, Store
+from trimaran_host.shared.launch import launch, leave
+from trimaran_host.shared.participant import Participant
 from trimaran_host.shared.plan import Plan
-from trimaran_host.shared.run_directory import POLL_S, ClientFile, RunDirectory
-from trimaran_host.shared.terms import Terms, has_server, server_stopped
+from trimaran_host.shared.run_directory import RunDirectory
+from trimaran_host.shared.terms import Terms
 
 #: The longest wait for a host that another process starts, and the pause after its own has failed.
 _WAIT_S: Final = 30.0
@@ -40,82 +40,55 @@ class Guest(connect):
         super().__init__(endpoints, **options)
         [self._endpoint] = self._endpoints
         self._run = RunDirectory(Path(os.path.realpath(self._endpoint.url)))
-        self._failure, self._retry_at = "", -inf
 
     async def __aenter__(self) -> RemoteClient:
-        self._file = ClientFile()
+        self._command = _Command(self._run, Terms(trimaran.__version__, {}))
         self._settings = replace(self._settings, before_dial=self._before_dial)
         try:
             with suppress(DialFailed):  # the first call reports it
                 await self._before_dial(self._endpoint)
             return await super().__aenter__()
         except BaseException:
-            self._file.close()
+            self._command.close()
             raise
 
     async def __aexit__(self, *_: object) -> None:
-        run = self._run
         try:
             await super().__aexit__()
         finally:
             if not self._reopening.owner.is_ancestor:
-                has_joined = self._file.is_in_place()
-                self._file.close()
-                await wait_for_exit(run, lambda: has_joined and is_locked(run.guest_lock) and not run.has_guests())
+                await leave(self._command, Role.LEAVING_COMMAND)
 
     async def _before_dial(self, endpoint: ServerEndpoint) -> None:
         if endpoint != self._endpoint or self._run.data_dir.is_file():  # dialling explains that mistake
             return
         try:
             with self._run.explained():
-                await self._find_host()
+                await self._command.find_host()
         except StartupError as error:
             raise DialFailed(str(error)) from error
 
-    async def _find_host(self) -> None:
-        run, ends_at = self._run, SYSTEM.monotonic() + _WAIT_S
-        while not has_server(run):
-            if not (is_used(run.data_dir) or is_locked(run.host_lock) or run.has_clients()):
-                raise StartupError("no process has this directory open, and it contains no store's data")
-            if lock := self._try_to_join():
-                with lock:
-                    if obstacle := run.taken():
-                        raise obstacle
-                    await self._launch(lock)
-            elif self._file.is_in_place() and run.is_served():
+
+class _Command(Participant):
+    _failure, _retry_at = "", -inf
+
+    def completed(self, me: Process) -> Process:
+        return me._replace(error=StartupError(self._failure) if SYSTEM.monotonic() < self._retry_at else None)
+
+    async def find_host(self) -> None:
+        run = self.run
+        while True:
+            step = Step.WAIT
+            with anyio.move_on_after(_WAIT_S):
+                step = await self.next_step(Role.COMMAND)
+            if step is Step.DIAL:
                 return
-            elif SYSTEM.monotonic() < self._retry_at:
-                raise StartupError(self._failure)
-            elif SYSTEM.monotonic() > ends_at:
-                self._give_up(f"its host is not ready after {_WAIT_S:g} s: see {run.log}")
-            else:
-                request_socket(run.data_dir)
-                await anyio.sleep(POLL_S)
-        if not is_locked(run.host_lock):
-            raise server_stopped(run)
-
-    def _try_to_join(self) -> LockFile | None:
-        """Returns the locked `host.lock` if the store is closed."""
-        run = self._run
-        if not self._file.is_in_place():
-            run.create()
-        if (lock := run.try_lock(run.join_lock)) is None:
-            return None
-        with lock:
-            if not self._file.is_in_place():
-                if (file := run.add_guest()) is None:
-                    return None
-                self._file.move_to(file)
-            is_wanted = run.has_clients() or is_locked(run.next_lock) or has_server(run)
-            return None if is_wanted or SYSTEM.monotonic() < self._retry_at else run.try_lock(run.host_lock)
-
-    async def _launch(self, lock: LockFile) -> None:
-        run = self._run
-        try:
-            if not await launch(Plan(run.data_dir, Terms(trimaran.__version__, {})), run, lock, is_for_guests=True):
-                self._give_up(f"its host has died: see {run.log}")
-        except StartupError as error:
-            self._give_up(str(error))
-
-    def _give_up(self, failure: str) -> None:
-        self._failure, self._retry_at = failure, SYSTEM.monotonic() + _WAIT_S
+            if step is Step.REFUSE:
+                raise (self.facts.store is not Store.SERVER_DOWN and self.me.error) or run.obstacle(self.facts.store)
+            try:
+                if step is Step.WAIT:
+                    raise StartupError(f"its host is not ready after {_WAIT_S:g} s: see {run.log}")
+                if not await launch(Plan(run.data_dir, self.terms), run, self.take_lock(), is_for_guests=True):
+                    raise StartupError(f"its host has died: see {run.log}")
+            except StartupError as error:
+                self._failure, self._retry_at = str(error), SYSTEM.monotonic() + _WAIT_S

@@ -12,13 +12,12 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 
 from trimaran.failures import StartupError
-from trimaran_client.file_locks import is_locked
 from trimaran_client.timeouts import GRACE_S
-from trimaran_host.shared.joining import Entry
+from trimaran_host.shared.decision import Role, Step, Store
 from trimaran_host.shared.launch import HOSTED, launched
+from trimaran_host.shared.participant import POLL_S, Participant
 from trimaran_host.shared.plan import Plan, is_config_file, make_plan
-from trimaran_host.shared.run_directory import POLL_S, RunDirectory
-from trimaran_host.shared.terms import has_server, read_terms
+from trimaran_host.shared.run_directory import RunDirectory
 from trimaran_support.locations import expand_home
 
 
@@ -33,24 +32,19 @@ def head_start(location: str | os.PathLike[str] | None) -> Iterator[None]:
 
 
 def _start(plan: Plan, stack: ExitStack) -> None:
-    run, entry = RunDirectory(plan.data_dir), Entry(plan)
-    if plan.data_dir in HOSTED or is_locked(run.host_lock) or run.has_clients() or has_server(run):
-        return
-    entry.prepare()
-    if not entry.try_to_join():
-        return
-    stack.callback(_leave, entry, run)
-    if read_terms(run) == plan.terms and (lock := run.try_lock(run.host_lock)):
-        with lock:
-            if not run.taken():
-                stack.enter_context(launched(plan, run, lock))
+    participant = Participant(run := RunDirectory(plan.data_dir), plan.terms)
+    if plan.data_dir not in HOSTED and run.observe().store is Store.CLOSED:
+        stack.callback(_leave, participant)
+        if participant.turn(Role.PROGRAM) is Step.JOIN and participant.turn(Role.PROGRAM) is Step.LAUNCH:
+            stack.enter_context(launched(plan, run, participant.take_lock()))
+        participant.release()
 
 
-def _leave(entry: Entry, run: RunDirectory) -> None:
+def _leave(participant: Participant) -> None:
     """If opening has failed, this is the last client, which waits for the host."""
-    entry.close()
-    with suppress(OSError):  # the error of opening matters more
+    participant.close()
+    with suppress(OSError, StartupError):  # the error of opening matters more
         for _ in range(round(GRACE_S / POLL_S)):
-            if run.has_clients() or not is_locked(run.host_lock):
+            if participant.turn(Role.LEAVING_PROGRAM) is Step.EXIT:
                 return
             time.sleep(POLL_S)

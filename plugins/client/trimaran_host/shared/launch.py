@@ -1,4 +1,4 @@
-"""Starts a background host (trimaran_host/background.py).
+"""Starts a background host (trimaran_host/background.py), and waits for its exit.
 
 It is a new interpreter, so it inherits no thread or library state. It forks once and has its own session, so it is not
 the program's child: a server does not mistake it for a worker, and Ctrl-C does not reach it. It gets the locked
@@ -13,7 +13,7 @@ import pickle
 import socket
 import subprocess
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any, Final
@@ -25,10 +25,12 @@ from trimaran.disk.forks import release_in_children
 from trimaran.failures import StartupError
 from trimaran_client.file_locks import NO_FORK, LockFile
 from trimaran_client.log_relay import LOG
-from trimaran_client.system import NO_SIGNAL, SYSTEM
+from trimaran_client.system import NO_SIGNAL
+from trimaran_host.shared.decision import Role
+from trimaran_host.shared.earlier_releases import PROTOCOL
+from trimaran_host.shared.participant import Participant
 from trimaran_host.shared.plan import Plan
 from trimaran_host.shared.run_directory import RunDirectory
-from trimaran_host.shared.terms import FIRST_RELEASE
 
 _BOOTSTRAP: Final = (
     "import os; os.fork() and os._exit(0); import gc, pickle, sys; gc.disable(); "
@@ -62,7 +64,7 @@ def launched(plan: Plan, run: RunDirectory, lock: LockFile, **role: Any) -> Iter
 
     It sends without awaiting, so that a blocked event loop does not hold up the other clients' host.
     """
-    request = {"version": FIRST_RELEASE, "lock": lock.fileno(), "settings": plan.pickled_settings, **role}
+    request = {"version": PROTOCOL, "lock": lock.fileno(), "settings": plan.pickled_settings, **role}
     with lock, NO_FORK:
         own, other = socket.socketpair()
         release_in_children(own)
@@ -89,17 +91,18 @@ def launched(plan: Plan, run: RunDirectory, lock: LockFile, **role: Any) -> Iter
         starter.wait()
 
 
-async def wait_for_exit(run: RunDirectory, is_exiting: Callable[[], bool], timeout_s: float = EXIT_S) -> None:
-    """Even if cancelled."""
-    ends_at = SYSTEM.monotonic() + timeout_s
+async def leave(client: Participant, role: Role, timeout_s: float = EXIT_S) -> None:
+    """Close the client's entry. If it was the last, wait for the host to exit, even if this task is cancelled."""
+    has_joined = client.file.is_in_place()
+    client.close()
     try:
-        while is_exiting():
-            if SYSTEM.monotonic() > ends_at:
+        if has_joined:
+            with anyio.move_on_after(timeout_s, shield=True) as waiting:
+                await client.next_step(role, _EXIT_POLL_S)
+            if waiting.cancelled_caught:
                 raise TimeoutError(f"it has not exited within {timeout_s:g} s")
-            with anyio.CancelScope(shield=True):
-                await anyio.sleep(_EXIT_POLL_S)
     except (OSError, StartupError) as error:
-        LOG.warning("the host of %s may still be running: %s", run.data_dir, error)
+        LOG.warning("the host of %s may still be running: %s", client.run.data_dir, error)
 
 
 def _spawn(plan: Plan, run: RunDirectory, lock: LockFile, stdin: socket.socket) -> subprocess.Popen[bytes]:

@@ -1,53 +1,70 @@
-"""Passes a background host's warnings that need a decision to its clients' logs, because `host.log` goes unread.
+"""Passes a background host's lasting warnings and errors to its clients' logs, because `host.log` goes unread.
 
-The file `notices` in the run directory has one line for each kind, with its date. Each host begins a new file.
+The file `notices` in the run directory has one line for each kind of event, with its date. Each host begins a new file.
 """
 
 from __future__ import annotations
 
 import logging
 import os
+import threading
+from collections.abc import Mapping
 from datetime import date
-from typing import Final
+from typing import Any, Final
 
 import anyio
 
+from trimaran.hooks.log import Logger
 from trimaran_client.log_relay import NODE_LOG
+from trimaran_client.system import SYSTEM
 from trimaran_host.shared.run_directory import RunDirectory
 
 _FILE: Final = "notices"
-_EVENTS: Final = frozenset(
-    {"history_large", "history_dropped", "downgrade_pending", "task_failed", "task_denied"}
-    | {"certificate_expiring", "certificate_expired"}
-    | {"backup_failed", "backup_gap", "backup_damaged", "backup_omitted", "backup_restore_problem"}
-    | {"backup_not_flushed", "backup_not_restored", "backup_not_reviewed", "backup_new_history"}
-)
+#: The kinds that concern one request, connection or moment. All others are passed on, including those of plugins.
+PASSING: Final = frozenset({
+    "accept_failed", "client_revoked", "connection_failed", "dead_client_not_released", "disk_resumed", "disk_stalled",
+    "letter_refused", "limit_exceeded", "members_not_compared", "membership_change_refused", "message_dropped",
+    "no_space_cleared", "order_not_reached", "peer_accept_failed", "peer_unreachable", "publish_failed",
+    "sign_ins_delayed", "slow_disk", "slow_network", "slow_request", "slow_turn", "snapshot_not_sent",
+    "state_cache_discarded", "task_stalled", "tls_failed", "waiting_for_majority", "writes_stalled",
+})  # fmt: skip
+#: A plugin may put a changing value into the name of an event.
+_KINDS_MAX: Final = 100
 _POLL_S: Final = 2.0
 
 
-class NoticeWriter(logging.Handler):
-    """For the host's logger. It writes each event at most once a day. The constructor raises OSError."""
+class NoticeLog:
+    """Wraps the node's log, and notes each lasting kind of `level` or above once a day. The constructor raises OSError."""
 
-    def __init__(self, run: RunDirectory) -> None:
-        super().__init__(logging.WARNING)
-        self._run = run
+    def __init__(self, log: Logger, run: RunDirectory, member: str, level: int) -> None:
+        self._log, self._run, self._member, self._level = log, run, member, level
+        self.debug, self.info = log.debug, log.info
         self._lines: dict[str, str] = {}
-        (run.path / _FILE).unlink(missing_ok=True)
+        self._lock = threading.Lock()
+        run.remove(run.path / _FILE)
 
-    def emit(self, record: logging.LogRecord) -> None:
-        message, ending = record.getMessage().partition("\n")[0], f" (on {date.fromtimestamp(record.created)})\n"
-        event = next(filter(_EVENTS.__contains__, message.split()), None)
-        if event is None or self._lines.get(event, "").endswith(ending):
+    def warning(self, event: str, **values: Any) -> None:
+        self._log.warning(event, **values)
+        self._note(logging.WARNING, event, values)
+
+    def error(self, event: str, **values: Any) -> None:
+        self._log.error(event, **values)
+        self._note(logging.ERROR, event, values)
+
+    def _note(self, level: int, event: str, values: Mapping[str, Any]) -> None:
+        ending, fresh = f" (on {date.fromtimestamp(SYSTEM.unix_time())})\n", self._run.path / f"{_FILE}.new"
+        if level < self._level or event in PASSING or self._lines.get(event, "").endswith(ending):
             return
-        lines, fresh = self._lines | {event: message + ending}, self._run.path / f"{_FILE}.new"
-        try:
-            with self._run.open(fresh, os.O_TRUNC) as file:
-                os.write(file.fileno(), "".join(lines.values()).encode(errors="replace"))
-            fresh.replace(self._run.path / _FILE)
-        except OSError:
-            self.handleError(record)
-        else:
-            self._lines = lines
+        shown = " ".join(f"{name}={value}".partition("\n")[0] for name, value in values.items())
+        with self._lock:
+            lines = dict([*self._lines.items()][-_KINDS_MAX:]) | {event: f"{self._member}: {event} {shown}{ending}"}
+            try:
+                with self._run.open(fresh, os.O_TRUNC) as file:
+                    os.write(file.fileno(), "".join(lines.values()).encode(errors="replace"))
+                self._run.rename(fresh, self._run.path / _FILE)
+                self._lines = lines
+            except OSError as error:
+                self._log.warning("sharing_failed", reason=f"{event} was not passed to the clients: {error}")
 
 
 class NoticeReader:

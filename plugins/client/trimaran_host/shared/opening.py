@@ -92,7 +92,7 @@ class _SharedStore(connect):
         if self._tasks is not None:
             raise RuntimeError("a store can be entered only once; call open_store again")
         keep_loop_running()
-        self._attachment = self._attachment.for_child()
+        self._attachment = Attachment(self._attachment.plan, self._attachment)
         self._settings = replace(self._settings, before_dial=self._attachment.before_dial)
         try:
             file = await self._attachment.join(self._open_timeout_s)

@@ -55,7 +55,7 @@ def make_plan(location: str | os.PathLike[str] | None, keywords: Mapping[str, An
     if keywords.keys() == {"data_dir"}:
         return Plan(Path(os.path.realpath(expand_home(keywords["data_dir"]))), Terms(trimaran.__version__, {}))
     # Only now, because they load the interfaces of all plugins.
-    from trimaran_host.shared.settings import comparable, pickled
+    from trimaran_host.shared.settings import comparable, pickled, plugin_versions
     from trimaran_settings.keywords import resolve, without_file
     from trimaran_settings.paths import with_absolute_paths
 
@@ -64,7 +64,7 @@ def make_plan(location: str | os.PathLike[str] | None, keywords: Mapping[str, An
         _check_relative(Path(expand_home(keywords["config_file"])), resolved.config.data_dir)
     settings, code = pickled((with_absolute_paths(given, resolved.config), resolved.ignored, resolved.doubtful))
     later: dict[str, str] = {name: repr(resolved.values[name]) for name in LOG_SETTINGS if name in given}
-    later |= {PLUGIN_CODE: code} if code else {}
+    later |= ({PLUGIN_CODE: code} if code else {}) | plugin_versions(given, resolved.config)
     terms = Terms(trimaran.__version__, comparable(given, resolved.config.plugin_options) | later)
     return Plan(Path(os.path.realpath(resolved.config.data_dir)), terms, tuple(given), settings)
 

@@ -1,18 +1,21 @@
 """The folder `trimaran.run` in a data directory. Only its owner and root can enter it, and it holds no data.
 
     socket      the host listens here once its node is ready
+    counters    a socket, see counters.py
     wanted      asks the host to create the socket if it is missing
     host.lock   locked by the host, from before its process starts until its node has closed; has its error if it fails
-    next.lock   locked by a successor, or by a client that waits for a host to exit
+    next.lock   locked by whoever provides the next host: a successor, or a program that waits for a host to exit
     guest.lock  locked by a host that serves only commands
-    join.lock   locked while a client joins, and while a host decides to exit
+    join.lock   locked during each step that changes who uses or hosts the store (participant.py)
     terms       see terms.py; replaced only under join.lock
+    waived.*    named after terms: those of their checks, observers and backup that do not count as protections
     client-*    one for each client, named after its terms and locked while it is open; lists the leases that end with it
-    guest-*     one for each command (guest.py)
+    guest-*     one for each command (guest.py); these two are called `joining` until they are locked
     host.log    the output of a background host
     notices     see notices.py
     ports       the ports that the background host listens on
 
+The folder itself is locked by clients that have reached a host (trimaran_client/remote/visits.py).
 Invariant: a client's file gets its name only after it is locked, so one that is not locked has ended for good.
 Methods raise OSError.
 """
@@ -20,25 +23,31 @@ Methods raise OSError.
 from __future__ import annotations
 
 import errno
+import json
 import os
 import socket
 import stat
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from struct import Struct
 from typing import Final
 
 from trimaran.disk.datadir import LOCK, check_no_etcd, check_no_failed_restore, is_used, make_dirs
+from trimaran.disk.fsync import replace_file
+from trimaran.failures import StartupError
 from trimaran.hooks.storage import StorageError, StorageLockedError
 from trimaran_client.file_locks import NO_FORK, LockFile, is_locked, local_lock_option
 from trimaran_client.log_relay import LOG
-from trimaran_client.remote.endpoint import DIRECTORY_SOCKET
+from trimaran_client.remote.endpoint import DIRECTORY_SOCKET, request_socket
+from trimaran_host.shared.decision import Facts, Store
+from trimaran_host.shared.earlier_releases import PROTOCOL
+from trimaran_host.shared.terms import StoreConflictError, Terms
 from trimaran_support.socket_paths import socket_address
 
-POLL_S: Final = 0.02
 _CLIENT: Final = "client-"
 _GUEST: Final = "guest-"
+_WAIVED: Final = "waived."
 _FAILURE_BYTES: Final = 4096
 #: The inode of the file, which a copy of the directory does not have, and a lease ID. Zeros if the slot is free.
 _SLOT: Final = Struct("<Qq")
@@ -116,7 +125,44 @@ class RunDirectory:
             f"the file system of {self.data_dir} has no reliable locks ({reason}): use a directory on a local disk"
         )
 
-    def is_served(self) -> bool:
+    def names(self, path: Path, descriptor: int) -> bool:
+        with suppress(FileNotFoundError, NotADirectoryError):
+            return os.path.samestat(path.stat(), os.fstat(descriptor))
+        return False
+
+    def rename(self, path: Path, target: Path) -> None:
+        path.replace(target)
+
+    def remove(self, path: Path) -> None:
+        path.unlink(missing_ok=True)
+
+    def request_socket(self) -> None:
+        request_socket(self.data_dir)
+
+    # -- facts
+
+    def observe_locks(self) -> Facts:
+        clients: set[str] = set()
+        for path in (files := self._files(_CLIENT, _GUEST)):
+            if path.name.startswith(_CLIENT) and path.suffix[1:] not in clients and is_locked(path):
+                clients.add(path.suffix[1:])
+        has_guests = any(is_locked(path) for path in files if path.name.startswith(_GUEST))
+        has_next = is_locked(self.next_lock)  # first, because a successor renames it to host.lock
+        return Facts(frozenset(clients), has_guests, is_locked(self.host_lock), has_next, is_locked(self.guest_lock))
+
+    def observe(self, *, is_exclusive: bool = False) -> Facts:
+        """The data's lock is probed only under `join_lock`, because that would disturb a starting host."""
+        facts = self.observe_locks()._replace(terms=self.read_terms())
+        is_wanted = bool(facts.clients) or facts.has_guests or facts.has_server
+        return facts._replace(
+            waived=frozenset((path.suffix[1:], name) for path in self._files(_WAIVED) for name in _lines(path)),
+            is_served=is_wanted and self._accepts() and self.read_terms() == facts.terms,
+            has_data=is_used(self.data_dir),
+            is_taken=is_exclusive and not facts.has_host and is_locked(self.data_dir / LOCK),
+            failure=self.read_failure(),
+        )
+
+    def _accepts(self) -> bool:
         try:
             with socket.socket(socket.AF_UNIX) as probe, socket_address(str(self.socket)) as address:
                 probe.setblocking(False)
@@ -126,14 +172,47 @@ class RunDirectory:
             return False
         return True
 
-    def taken(self) -> StorageLockedError | None:
-        """The obstacle if another program has the data locked. Only under `host_lock`: looking disturbs a starting host."""
-        if not is_locked(self.data_dir / LOCK):
+    def obstacle(self, store: Store) -> StartupError:
+        """Why there can be no host in this state."""
+        if store is Store.TAKEN:
+            return StorageLockedError(
+                f"{self.data_dir} is in use by a node or command that does not share it: stop that, or open it with "
+                "open_store there too"
+            )
+        if store is Store.SERVER_DOWN:
+            return StartupError(
+                f"`trimaran serve` has stopped on {self.data_dir}: start it again. To continue without it and its "
+                f"settings, stop all processes that have the store open, and delete {self.terms}"
+            )
+        return StartupError("no process has this directory open, and it contains no store's data")
+
+    def read_terms(self) -> Terms | None:
+        try:
+            found = dict(json.loads(self.terms.read_bytes()))
+            found = found.get("exact", found)
+            return Terms(str(found["version"]), dict(found["settings"]), bool(found["is_server"]))
+        except (FileNotFoundError, NotADirectoryError):
             return None
-        return StorageLockedError(
-            f"{self.data_dir} is in use by a node or command that does not share it: stop that, or open it with "
-            "open_store there too"
+        except (ValueError, KeyError, TypeError) as error:
+            raise self.unknown_terms() from error
+
+    def unknown_terms(self) -> StoreConflictError:
+        return StoreConflictError(
+            f"{self.terms} is missing or damaged: stop all processes that have the store open, and delete it"
         )
+
+    def write_terms(self, terms: Terms) -> None:
+        replace_file(self.terms, json.dumps({**terms.stated_by(PROTOCOL)._asdict(), "exact": terms._asdict()}).encode())
+        self.give_to_owner(self.terms)
+
+    def waive(self, terms: Terms, names: Collection[str]) -> None:
+        if names:
+            with self.open(self.path / f"{_WAIVED}{terms.digest}", os.O_APPEND) as file:
+                os.write(file.fileno(), "".join(f"{name}\n" for name in names).encode())
+
+    def clear_waived(self) -> None:
+        for path in self._files(_WAIVED):
+            self.remove(path)
 
     def read_failure(self) -> str:
         """A word that differs for each failure, and the error of the last host; "" if there is none."""
@@ -168,25 +247,19 @@ class RunDirectory:
                 raise
         return file
 
-    def has_clients(self) -> bool:
-        return any(map(is_locked, self._files(_CLIENT)))
-
-    def has_guests(self) -> bool:
-        return any(map(is_locked, self._files(_GUEST)))
-
-    def has_client_with(self, *digests: str) -> bool:
-        return any(is_locked(path) for path in self._files(_CLIENT) if path.suffix[1:] in digests)
-
-    def client_digests(self) -> set[str]:
-        return {path.suffix[1:] for path in self._files(_CLIENT) if is_locked(path)}
-
     def dead_clients(self) -> list[Path]:
         return [path for path in self._files(_CLIENT, _GUEST) if not is_locked(path)]
 
     def _files(self, *prefixes: str) -> list[Path]:
-        with suppress(FileNotFoundError):
+        with suppress(FileNotFoundError, NotADirectoryError):
             return [self.path / name for name in os.listdir(self.path) if name.startswith(prefixes)]
         return []
+
+
+def _lines(path: Path) -> list[str]:
+    with suppress(FileNotFoundError):
+        return path.read_text("utf-8", "replace").split("\n")[:-1]
+    return []
 
 
 def write_failure(host_lock: LockFile, error: str) -> None:

@@ -7,19 +7,24 @@ import hashlib
 import io
 import os
 import pickle
+import re
 import sys
 from collections.abc import Iterator, Mapping, Set
 from contextlib import suppress
+from importlib.metadata import distributions
 from pathlib import Path
 from types import BuiltinFunctionType, FunctionType
 from typing import Any, Final
 
 from trimaran.hooks.frontend import SECRET_SETTINGS
-from trimaran.node import ConfigError
+from trimaran.hooks.loader import PluginError, Plugins
+from trimaran.node import ConfigError, NodeConfig, selected_plugins
+from trimaran_host.shared.terms import PLUGIN
 from trimaran_settings import syntax
 from trimaran_settings.build import complete
 from trimaran_settings.model import BACKUP, SETTINGS
 from trimaran_settings.plugin_options import PluginOptions, is_path_option
+from trimaran_settings.protections import named
 from trimaran_settings.targets import Option
 
 #: These settings may differ: containers mount the directory at different paths, the initial cluster changes in a file when
@@ -46,7 +51,7 @@ def comparable(given: Mapping[str, Any], plugin_options: PluginOptions) -> dict[
         for name, value in options.items():
             is_path = is_path_option(name, value) or ((table, name) == (BACKUP, "url") and "://" not in str(value))
             text = os.path.abspath(os.path.expanduser(value)) if is_path else _hashed(value)
-            if (table, name) == (BACKUP, "restore"):  # joining.py reads it
+            if (table, name) == (BACKUP, "restore"):  # differences.py reads it
                 text = str(value).lower()
             found[f"{table}.{name.replace('-', '_')}"] = text
     return found
@@ -118,3 +123,26 @@ def pickled(value: Any) -> tuple[bytes, str]:
             "a module of its own, or use open_node_blocking, which runs the node in this process"
         ) from error
     return file.getvalue(), _code_hash(pickler.modules)
+
+
+def plugin_versions(given: Mapping[str, Any], config: NodeConfig) -> dict[str, str]:
+    """The terms' entries for each check and observer, for other Python objects, and for each third-party plugin."""
+    found: dict[str, str] = {}
+    for setting in (own := ("admission", "observers")):
+        found |= {
+            name: _hashed([each, pickled(each)[1]]) for name, each in named(setting, getattr(config, setting)).items()
+        }
+    if code := pickled({name: value for name, value in given.items() if name not in own})[1]:
+        found["objects"] = code
+    peers = f"{config.listen_peer_urls} {config.initial_cluster}"
+    for package in distributions():
+        points = [each for each in package.entry_points if re.match(r"trimaran\.(?!commands|kernel)", each.group)]
+        for point in points if points and package.name != "trimaran" else ():
+            kind = point.group.removeprefix("trimaran.")
+            with suppress(PluginError, KeyError):  # the host reports a missing plugin, and ignores an unknown kind
+                names = [getattr(each, "name", each) for each in selected_plugins(config, Plugins(), kind)]
+                if point.name in names and (kind != "transport" or f"{point.name}://" in peers):
+                    # The code counts too, because a package from a repository may keep its version.
+                    files = re.findall(r"(?m)^(?!\.\.)\S+\.(?:py|so),[^,]*", package.read_text("RECORD") or "")
+                    found.setdefault(f"{kind}.{point.name}", f"{package.version} {_hashed(sorted(files))}")
+    return {PLUGIN + name: text for name, text in found.items()}

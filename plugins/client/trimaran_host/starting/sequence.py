@@ -1,28 +1,47 @@
-"""The start sequence of `trimaran serve`, of an embedded node, and of a shared store's host."""
+"""The start sequence of `trimaran serve`, of an embedded node, and of a shared store's host.
+
+A node runs with exactly the settings that it is given. It inherits nothing from its directory's record, because a copy of
+a directory cannot be told from the original. But it warns about what it lacks, and leaves that in the record.
+"""
 
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from dataclasses import replace
+from typing import cast
 
 import trio
 
+from trimaran.disk.datadir import is_used
+from trimaran.disk.fsync import replace_file
 from trimaran.hooks.loader import Plugins
 from trimaran.hooks.log import Logger
-from trimaran.node import Node, NodeConfig, open_node
+from trimaran.node import ConfigError, Node, NodeConfig, open_node
+from trimaran.runtime import node as runtime
 from trimaran_host.starting.discovery import Discovery
-from trimaran_settings.backup_mark import is_unrelated_to_backup, update_mark
-from trimaran_settings.record import void_record, write_record
+from trimaran_settings.backup_mark import BEGAN_EMPTY, HAD_BACKUP, is_unrelated_to_backup
+from trimaran_settings.protections import BACKUP, BACKUP_KEY, forget_command, named, omitted
+from trimaran_settings.record import read_protections, selected_protections, void_record, write_record
 from trimaran_support.draining import drain_all
 
 
 @asynccontextmanager
 async def start_node(config: NodeConfig, discovery: Discovery, plugins: Plugins, log: Logger) -> AsyncIterator[Node]:
     """Find the members, restore or check the backup, open the node, and record its settings. Raises a StartupError."""
-    config = await discovery.settled(config, log)
+    given = config = await discovery.settled(config, log)
+    is_new, recorded = not is_used(config.data_dir), _recorded(config, log)
+    if BACKUP_KEY in recorded and BACKUP_KEY not in selected_protections(config):
+        config = replace(config, tasks=[each for each in config.tasks if each != "backup"])
     await prepare_backup(config, plugins, log)
     async with open_node(config, plugins=plugins, log=log) as node:
-        _record(config, log)
+        if not config.is_for_commands:
+            selected, optional = selected_protections(given), _optional_observers(node)
+            protecting = [name for name in selected if name not in optional]
+            lacking = omitted(recorded, selected, protecting)
+            _warn(config, lacking, log)
+            _record(given, protecting, lacking, log)
+            _mark(config, log, is_new=is_new)
         try:
             yield node
         finally:
@@ -39,19 +58,59 @@ async def prepare_backup(config: NodeConfig, plugins: Plugins, log: Logger) -> N
         await before_start(config, plugins, log, is_unrelated=is_unrelated_to_backup(config.data_dir))
 
 
-def _record(config: NodeConfig, log: Logger) -> None:
-    if config.is_for_commands:
-        return
-    if config.is_embedded:
-        try:
-            write_record(config)
-        except OSError as error:
-            void_record(config.data_dir)
-            log.warning("settings_not_recorded", reason=str(error), next_step="run commands while the store is open")
-    if config.is_embedded or is_unrelated_to_backup(config.data_dir):
-        update_mark(config, log)
+def not_protecting(node: Node, given: NodeConfig) -> list[str]:
+    """What was given, but is no protection of the running node: optional observers, and a backup that lacks its key."""
+    return _optional_observers(node) + [BACKUP] * ("backup" in given.tasks and "backup" not in node.config.tasks)
 
 
 def is_running() -> bool:
     """In the node's block: a cancellation around it has stopped the member's tasks too."""
     return trio.current_effective_deadline() > trio.current_time()
+
+
+def _optional_observers(node: Node) -> list[str]:
+    names, flags = named("observers", node.config.observers), cast(runtime.Node, node).policies.are_required
+    return [name for name, is_required in zip(names, flags, strict=True) if "=" in name and not is_required]
+
+
+def _recorded(config: NodeConfig, log: Logger) -> list[str]:
+    try:
+        return [] if config.is_for_commands else read_protections(config.data_dir)
+    except ConfigError as error:
+        log.warning(
+            "protections_unknown", reason=str(error.__cause__), next_step="check that this process passes them all"
+        )
+        return []
+
+
+def _warn(config: NodeConfig, lacking: list[str], log: Logger) -> None:
+    command = forget_command(config.data_dir.absolute(), lacking)
+    next_step = f"pass the same settings in every process. If the omission is intended, run `{command}`"
+    if others := [name for name in lacking if name not in (BACKUP, BACKUP_KEY)]:
+        reason = f"this store had {', '.join(others)}, but is running without"
+        log.warning("protection_omitted", reason=reason, next_step=next_step)
+    if len(others) < len(lacking):
+        cause = "none is running" if BACKUP in lacking else f"nothing is uploaded without its {BACKUP_KEY}"
+        log.warning("backup_omitted", reason=f"this store had a backup, but {cause}", next_step=next_step)
+
+
+def _record(config: NodeConfig, protecting: list[str], lacking: list[str], log: Logger) -> None:
+    """A server records nothing, because commands do not start it."""
+    try:
+        if config.is_embedded:
+            write_record(config, protecting, lacking)
+    except OSError as error:
+        void_record(config.data_dir)
+        log.warning("settings_not_recorded", reason=str(error), next_step="run commands while the store is open")
+
+
+def _mark(config: NodeConfig, log: Logger, *, is_new: bool) -> None:
+    if "backup" in config.tasks:
+        name, is_due = HAD_BACKUP, config.is_embedded or is_unrelated_to_backup(config.data_dir)
+    else:
+        name, is_due = BEGAN_EMPTY, is_new and not config.is_embedded and len(config.initial_peer_urls()) == 1
+    try:
+        if is_due and is_used(config.data_dir) and not (config.data_dir / name).exists():
+            replace_file(config.data_dir / name, b"")
+    except OSError as error:
+        log.warning("settings_not_recorded", reason=str(error))

@@ -18,7 +18,7 @@ from trimaran import errors, open_node_blocking, open_store_blocking
 from trimaran_host.closed_store import guest_settings
 from trimaran_host.shared.guest import Guest
 from trimaran_host.shared.run_directory import RunDirectory
-from trimaran_host.shared.terms import Terms, write_terms
+from trimaran_host.shared.terms import Terms
 from trimaran_settings import record
 
 
@@ -118,7 +118,7 @@ def test_audit_log_of_the_last_release_is_kept_beside_other_observers(tmp_path, 
     record.void_record(tmp_path)
     os.utime(tmp_path / record.FILE, (0, 0))  # from before a rollback
     (run := RunDirectory(tmp_path)).create()
-    write_terms(run, Terms("0.5.0", {"observers": observers, "observer.audit.file": f"{tmp_path}/audit"}))
+    run.write_terms(Terms("0.5.0", {"observers": observers, "observer.audit.file": f"{tmp_path}/audit"}))
     assert guest_settings(run).config.observers.count("audit") == 1
     assert ("other" in guest_settings(run).config.observers) == ("other" in observers)
 
@@ -146,7 +146,7 @@ def test_hung_host_of_a_cancelled_command_exits(tmp_path):
 def test_unchanged_record_replaces_the_terms_of_a_rollback(tmp_path):
     open_node_blocking(data_dir=tmp_path, admission=[lambda _: None]).close()
     (run := RunDirectory(tmp_path)).create()
-    write_terms(run, Terms("0.5.0", {}))
+    run.write_terms(Terms("0.5.0", {}))
     for second, path in enumerate([tmp_path / record.FILE, run.terms]):
         os.utime(path, (second, second))
     assert not guest_settings(run).config.admission

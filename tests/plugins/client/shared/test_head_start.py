@@ -55,7 +55,7 @@ def test_error_of_the_host_still_reaches_the_program(tmp_path):
 def test_host_exits_if_the_imports_are_interrupted(tmp_path):
     with pytest.raises(KeyboardInterrupt), head_start(tmp_path):
         raise KeyboardInterrupt
-    assert not RunDirectory(tmp_path).has_clients()
+    assert not RunDirectory(tmp_path).observe().clients
     until(lambda: not has_host(tmp_path))
 
 

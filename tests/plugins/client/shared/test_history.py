@@ -12,6 +12,7 @@ from tests.plugins.client.embedded.programs import DEADLINE_S
 from tests.plugins.client.shared.hosts import replace_host, until
 from trimaran import errors
 from trimaran.api import messages as pb
+from trimaran_host.shared.differences import differences
 from trimaran_host.shared.plan import make_plan
 from trimaran_host.shared.terms import Terms
 
@@ -80,7 +81,7 @@ def test_warnings_and_advice_reach_the_program_and_etcd_clients_get_the_exact_te
 )
 def test_explicit_default_of_a_server_differs_only_from_a_host_without_it(tmp_path, name, value, spelling):
     terms, unset = make_plan(tmp_path, {name: value}).terms, Terms(trimaran.__version__, {})
-    assert terms.differences(unset, [name])
-    assert unset.differences(terms, [])
-    assert not terms.differences(make_plan(tmp_path, {name: spelling}).terms, [name])
-    assert not terms.differences(unset._replace(is_server=True), [name])
+    assert differences(terms, unset, [name])
+    assert differences(unset, terms)
+    assert not differences(terms, make_plan(tmp_path, {name: spelling}).terms, [name])
+    assert not differences(terms, unset._replace(is_server=True), [name])

@@ -27,9 +27,11 @@ from trimaran import errors, open_store_blocking
 from trimaran.node import NodeConfig
 from trimaran_client.file_locks import is_locked
 from trimaran_host.ports import check_new_ports
-from trimaran_host.shared import attachment
+from trimaran_host.shared import attachment, decision
+from trimaran_host.shared.differences import differences
+from trimaran_host.shared.earlier_releases import NO_DIGEST
 from trimaran_host.shared.run_directory import RunDirectory
-from trimaran_host.shared.terms import NO_DIGEST, Terms, read_terms
+from trimaran_host.shared.terms import Terms
 
 OPENING = "store = trimaran.open_store_blocking('data', open_timeout_s=120)"
 
@@ -51,7 +53,7 @@ def test_new_setting_takes_effect_when_the_last_old_process_has_left(tmp_path, c
 
 @pytest.mark.long
 def test_hosts_do_not_alternate_when_they_are_killed_during_a_reload(tmp_path, monkeypatch):
-    data, patience = tmp_path / "data", "trimaran_host.shared.attachment._PATIENCE_S"
+    data, patience = tmp_path / "data", "trimaran_host.shared.decision.PATIENCE_S"
     monkeypatch.setattr(patience, DEADLINE_S)
     with holding(OPENING, tmp_path) as old, open_store_blocking(data, max_txn_ops=8) as new:
         replace_host(data)
@@ -123,22 +125,23 @@ def test_reload_keeps_encryption_and_a_policy(tmp_path):
 
 @pytest.mark.long
 def test_superseded_settings_return_only_after_a_wait(tmp_path, monkeypatch):
-    def count_poll(terms, run):
-        polls.append(terms)
-        return is_in_use(terms, run)
+    def count_poll(facts, me, is_due=decision._is_due):
+        polls.extend([] if facts.is_in_use else [me])
+        return is_due(facts, me)
 
-    data, polls, is_in_use = tmp_path / "data", [], Terms.is_in_use
-    monkeypatch.setattr(attachment, "_SUPERSEDED_S", 1e9)
+    data, polls = tmp_path / "data", []
+    monkeypatch.setattr(decision, "SUPERSEDED_S", 1e9)
     monkeypatch.setattr(attachment, "_PENDING_POLL_S", 0.05)
     with open_store_blocking(data, client_options={"dial_timeout_s": DEADLINE_S}) as old:
         with holding(OPENING.replace(")", ", max_txn_ops=8)"), tmp_path), monkeypatch.context() as paused:
-            paused.setattr(attachment.Attachment, "_may_start", lambda *_: False)
+            paused.setattr(attachment.Attachment, "turn", lambda *_: decision.Step.WAIT)
             replace_host(data)
+            paused.undo()
             assert has_limit(old)
-        monkeypatch.setattr(Terms, "is_in_use", count_poll)
+        monkeypatch.setattr(decision, "_is_due", count_poll)
         until(lambda: len(polls) > 10)
         assert has_limit(old)
-        monkeypatch.setattr(attachment, "_SUPERSEDED_S", 0.5)
+        monkeypatch.setattr(decision, "SUPERSEDED_S", 0.5)
         until(lambda: not has_limit(old))
 
 
@@ -194,7 +197,7 @@ def test_rollback_is_cancelled_if_a_newer_process_joins(tmp_path):
         with until(lambda: run.try_lock(run.join_lock)), run.add_client(NO_DIGEST):
             new.close()
             until(lambda: version() == "3.7.5")
-            with run.add_client(read_terms(run).digest):
+            with run.add_client(run.read_terms().digest):
                 until(lambda: version() == "3.7.6")
                 assert has_host(tmp_path)
 
@@ -256,7 +259,7 @@ def test_only_storage_encryption_and_access_control_are_unsafe(names, is_unsafe)
     common = {"tasks.backup.url": "/backup"}
     for name in names.split():
         terms = [Terms("0.6.0", common), Terms("0.6.0", common | {name: "1"})]
-        assert [one.differences(other, ())[0].is_unsafe for one, other in (terms, terms[::-1])] == [is_unsafe] * 2
+        assert [differences(one, other)[0].is_unsafe for one, other in (terms, terms[::-1])] == [is_unsafe] * 2
 
 
 def test_only_new_ports_are_checked_beside_a_host_of_the_last_release(tmp_path):
@@ -274,4 +277,4 @@ def test_copy_of_a_policy_in_another_folder_is_safe(tmp_path):
     old, *others = (
         Terms("0.6.0", {"authorizer.policy.file": str(tmp_path / name)}) for name in ("old", "copy", "edited", "none")
     )
-    assert [each.differences(old, ())[0].is_unsafe for each in others] == [False, True, True]
+    assert [differences(each, old)[0].is_unsafe for each in others] == [False, True, True]

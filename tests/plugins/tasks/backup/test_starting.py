@@ -17,6 +17,8 @@ from tests.system.cluster.harness import wait_for
 from trimaran import ConfigError, StorageError, StoreConflictError, open_node_blocking, open_store_blocking
 from trimaran_backup import archiver, starting
 from trimaran_backup.errors import ArchiveError
+from trimaran_host.shared.run_directory import RunDirectory
+from trimaran_host.shared.terms import Terms
 
 
 @pytest.fixture
@@ -80,18 +82,30 @@ def test_store_that_was_created_without_the_settings_does_not_supersede_the_back
     assert container(settings) == 2
 
 
-def test_server_makes_the_same_check_and_can_adopt_the_store(settings, tmp_path):
-    def serve(*flags):
-        with servers.running(servers.trimaran(tmp_path, "--backup-url", str(tmp_path / "backup"), *flags)):
-            pass
+def serve(folder, *flags):
+    with servers.running(servers.trimaran(folder, *flags)):
+        pass
 
+
+@pytest.mark.parametrize("is_a_programs", [True, False])
+def test_server_makes_the_same_check_and_can_adopt_the_store(settings, tmp_path, is_a_programs):
+    backup = ["--backup-url", str(tmp_path / "backup")]
     container(settings)
-    open_node_blocking(data_dir="data").close()
+    open_node_blocking(data_dir="data").close() if is_a_programs else serve(tmp_path)
     with pytest.raises(servers.ServerFailedError, match="was created without a backup"):
-        serve("--backup-restore")
+        serve(tmp_path, *backup, "--backup-restore")
     assert container(settings) == 2
-    serve()
-    serve("--backup-restore")
+    serve(tmp_path, *backup)
+    serve(tmp_path, *backup, "--backup-restore")
+
+
+def test_server_keeps_a_store_that_a_server_of_an_earlier_release_has_backed_up(settings, tmp_path):
+    open_node_blocking(data_dir="data", backup_url="backup").close()
+    (tmp_path / "data/trimaran.backup").unlink()
+    (run := RunDirectory(tmp_path / "data")).create()
+    run.write_terms(Terms("0.6.1", {"tasks.backup.url": str(tmp_path / "backup")}, is_server=True))
+    serve(tmp_path, "--backup-url", str(tmp_path / "backup"), "--backup-restore")
+    assert (tmp_path / "data/trimaran.backup").exists()
 
 
 @pytest.mark.long
@@ -271,7 +285,7 @@ def test_store_starts_although_its_origin_and_its_backup_cannot_be_recorded(sett
     container(settings)
     with monkeypatch.context() as patched:
         patched.setattr("trimaran_backup.latest.write_note", Mock(side_effect=ArchiveError("the bucket is full")))
-        patched.setattr("trimaran_settings.backup_mark.replace_file", Mock(side_effect=OSError("the disk is full")))
+        patched.setattr("trimaran_host.starting.sequence.replace_file", Mock(side_effect=OSError("the disk is full")))
         assert container(settings) == 2
     assert ("the bucket is full" in caplog.text, "the disk is full" in caplog.text) == (True, True)
     assert container(settings) == 3

@@ -1,0 +1,199 @@
+"""What each process of a shared store does next. Pure: participant.py observes the facts, and carries out the step.
+
+A host that changes the terms (terms.py) of an open store is a *successor*.
+
+Invariants: there is at most one host. No program joins a background host that has no other client, because that is either
+exiting or a command's. Terms that were replaced are *superseded*, and return only once the newer ones are unused, so hosts
+never alternate. tests/plugins/client/shared/test_interleavings.py checks these.
+"""
+
+from __future__ import annotations
+
+from enum import Enum, auto
+from typing import Final, NamedTuple
+
+from trimaran_host.shared.earlier_releases import NO_DIGEST
+from trimaran_host.shared.terms import Standing, Terms
+
+#: How long a client leaves an overdue start to those whose terms are in force, which may be paused.
+PATIENCE_S = 3.0
+#: How long a program that adds a protection waits for its successor, before it uses the old host meanwhile.
+ADDING_S = 5.0
+#: Superseded terms return only if the newer ones stay unused for longer than it takes to replace a worker.
+SUPERSEDED_S = 60.0
+
+
+class Store(Enum):
+    CLOSED = auto()  # no host, and no client
+    VACANT = auto()  # clients without a host
+    TAKEN = auto()  # no host, but the data is locked: by a node that does not share it, or by a replaced host
+    SERVER_DOWN = auto()  # no host, and the terms are those of `trimaran serve`
+    STARTING = auto()  # a host that does not listen yet, or no longer
+    SERVED = auto()
+    FOR_COMMANDS = auto()  # a host that exits for the next program
+    STOPPING = auto()  # a background host without clients
+
+
+class Role(Enum):
+    PROGRAM = auto()  # it needs a connection
+    CONNECTED_PROGRAM = auto()
+    LEAVING_PROGRAM = auto()
+    COMMAND = auto()
+    LEAVING_COMMAND = auto()
+    HOST = auto()
+    HOST_FOR_COMMANDS = auto()
+    SUCCESSOR = auto()  # until it has taken over
+    SERVER = auto()  # until it shares its directory
+
+
+class Step(Enum):
+    JOIN = auto()
+    DIAL = auto()
+    WAIT = auto()
+    LAUNCH = auto()  # start a host with the terms in force
+    SUCCEED = auto()  # a program starts a successor; a successor or a server takes over
+    EXIT = auto()
+    REFUSE = auto()
+
+
+#: The roles whose steps depend only on the locks.
+HOSTS: Final = (Role.HOST, Role.HOST_FOR_COMMANDS, Role.SERVER)
+
+
+class Facts(NamedTuple):
+    """What the run directory shows. `clients` has the digests of the programs that have joined."""
+
+    clients: frozenset[str] = frozenset()
+    has_guests: bool = False
+    has_host: bool = False
+    has_next: bool = False
+    is_for_commands: bool = False
+    terms: Terms | None = None
+    waived: frozenset[tuple[str, str]] = frozenset()
+    is_served: bool = False
+    has_data: bool = True
+    is_taken: bool = False
+    failure: str = ""
+
+    @property
+    def has_server(self) -> bool:
+        return self.terms is not None and self.terms.is_server
+
+    @property
+    def is_in_use(self) -> bool:
+        """Whether a client depends on the terms in force."""
+        return self.terms is not None and not self.clients.isdisjoint({self.terms.digest, NO_DIGEST})
+
+    @property
+    def store(self) -> Store:
+        if self.has_host and not (self.clients or self.has_server):
+            return Store.FOR_COMMANDS if self.is_for_commands else Store.STOPPING
+        if self.has_host:
+            return Store.SERVED if self.is_served else Store.STARTING
+        if self.has_server:
+            return Store.SERVER_DOWN
+        return Store.TAKEN if self.is_taken else Store.VACANT if self.clients else Store.CLOSED
+
+
+class Process(NamedTuple):
+    """What a process knows about itself."""
+
+    role: Role
+    terms: Terms
+    #: Whether its locked file is in the run directory.
+    has_entry: bool
+    was_in_force: bool = False
+    #: How long it has seen the same terms, and the same state of their host and clients.
+    waited_s: float = 0.0
+    #: It may start no host now, or as a successor, it has not checked its settings yet.
+    is_pausing: bool = False
+    #: Why it cannot use the store: that is gone or has conflicting terms, or the pause follows a failed host.
+    error: Exception | None = None
+
+
+def decide(facts: Facts, me: Process) -> Step:
+    store = facts.store
+    match me.role:
+        case Role.PROGRAM:
+            return _program(facts, me)
+        case Role.CONNECTED_PROGRAM:
+            is_ready = store is Store.SERVED and me.has_entry and not (me.error or me.is_pausing or facts.has_next)
+            return Step.SUCCEED if is_ready and _is_due(facts, me) else Step.WAIT
+        case Role.LEAVING_PROGRAM:  # the last one waits, so that it can then copy or delete the directory
+            is_exiting = store is Store.STOPPING or (store is Store.CLOSED and facts.has_next)
+            return Step.WAIT if is_exiting else Step.EXIT
+        case Role.COMMAND:
+            return _command(facts, me)
+        case Role.LEAVING_COMMAND:
+            return Step.WAIT if facts.is_for_commands and not facts.has_guests else Step.EXIT
+        case Role.SERVER:
+            return Step.WAIT if facts.has_host else Step.SUCCEED
+        case _ if not me.has_entry:  # a successor has replaced its lock, or the run directory was removed
+            return Step.REFUSE
+        case Role.HOST:
+            return Step.WAIT if facts.clients else Step.EXIT
+        case Role.HOST_FOR_COMMANDS:
+            return Step.WAIT if facts.has_guests and not facts.has_next else Step.EXIT
+        case Role.SUCCESSOR:
+            return _successor(facts, me)
+
+
+def _standing(facts: Facts, me: Process) -> Standing:
+    return me.terms.standing(facts.terms, facts.waived) if facts.terms else Standing.YIELDING
+
+
+def _is_due(facts: Facts, me: Process) -> bool:
+    """Whether its terms should replace those of the host that is serving."""
+    standing = _standing(facts, me)
+    is_unused = not facts.is_in_use and (not me.was_in_force or me.waited_s > SUPERSEDED_S)
+    return standing is Standing.ADDING or (standing is Standing.PENDING and is_unused)
+
+
+def _program(facts: Facts, me: Process) -> Step:
+    store = facts.store
+    if me.error:
+        return Step.REFUSE
+    if not me.has_entry or facts.terms is None:
+        return Step.WAIT if store in (Store.STOPPING, Store.FOR_COMMANDS) else Step.JOIN
+    if store in (Store.SERVER_DOWN, Store.TAKEN):
+        return Step.REFUSE
+    standing, succeed = _standing(facts, me), Step.WAIT if facts.has_next else Step.SUCCEED
+    if store is Store.SERVED:
+        is_unprotected = standing is Standing.ADDING and me.waited_s < ADDING_S and not me.is_pausing
+        return succeed if is_unprotected else Step.DIAL
+    if store is not Store.VACANT or me.is_pausing:
+        return Step.WAIT
+    if standing is Standing.IN_FORCE:
+        return Step.LAUNCH
+    is_overdue = me.waited_s > PATIENCE_S and not me.was_in_force
+    return succeed if standing is Standing.ADDING or is_overdue or not facts.is_in_use else Step.WAIT
+
+
+def _command(facts: Facts, me: Process) -> Step:
+    if facts.has_server:
+        return Step.DIAL if facts.has_host else Step.REFUSE
+    if not (facts.has_data or facts.has_host or facts.clients):
+        return Step.REFUSE
+    if not me.has_entry:
+        return Step.JOIN
+    if facts.is_served:
+        return Step.DIAL
+    if me.error or facts.store is Store.TAKEN:
+        return Step.REFUSE
+    return Step.LAUNCH if facts.store is Store.CLOSED and not facts.has_next else Step.WAIT
+
+
+def _successor(facts: Facts, me: Process) -> Step:
+    """It never replaces a host that is starting, which could still be waiting for the one before it."""
+    store = facts.store
+    if me.terms.digest not in facts.clients or facts.terms is None or facts.has_server or store is Store.TAKEN:
+        return Step.EXIT
+    if me.is_pausing or store is Store.STARTING:
+        return Step.WAIT
+    return Step.SUCCEED if store is Store.VACANT or _is_due(facts, me) else Step.EXIT
+
+
+def terms_on_joining(facts: Facts, own: Terms, last_seen: Terms | None) -> Terms | None:
+    """The terms that a joining program writes, if any. Pending terms stay pending, until a successor has checked them."""
+    is_free = facts.terms is None or (not (facts.clients or facts.has_host) and own.may_replace(facts.terms))
+    return (last_seen or own) if is_free else None

@@ -1,0 +1,99 @@
+"""Tells a program how its terms differ from those in force: it warns about a pending change, and refuses an unsafe one."""
+
+from __future__ import annotations
+
+import filecmp
+import os
+import re
+from collections.abc import Collection
+from contextlib import suppress
+from typing import Final, NamedTuple
+
+from trimaran_client.log_relay import LOG
+from trimaran_host.shared.decision import Facts
+from trimaran_host.shared.plan import Plan
+from trimaran_host.shared.terms import LOG_SETTINGS, PLUGIN, PLUGIN_CODE, Standing, StoreConflictError, Terms
+from trimaran_settings.backup_mark import is_unrelated_to_backup
+from trimaran_settings.protections import BACKUP, forget_command
+
+#: A server behaves as if it had these settings.
+_SERVER_DEFAULTS: Final = {"auto_compaction_retention": "'0'", "auto_disarm_nospace": "False"}
+#: Storage, encryption and access control: a program must not run for a moment with other values than it has asked for.
+_UNSAFE: Final = re.compile(
+    r"name|(log_)?storage|wal_dir|order(\..*)?|wrappers|wrapper\..*"
+    r"|authorization|authorizer\..*|auth_(callers|passwords)|auth\.(?!(simple|argon2|jwt)\.).*"
+    r"|client_cert_auth|trusted_ca_file|client_tls|frontend\.etcd\.client_(cert|crl).*"
+)
+
+
+class Difference(NamedTuple):
+    name: str
+    there: str
+    here: str
+    is_unsafe: bool = False
+
+    def __str__(self) -> str:
+        return f"{self.name} is {self.there} there and {self.here} here"
+
+
+def differences(
+    own: Terms, running: Terms, named: Collection[str] = (), waived: Collection[tuple[str, str]] = ()
+) -> list[Difference]:
+    """`named`: the settings that the program has given. It accepts a server's values for all others."""
+    names, defaults, found = {*own.settings, *running.settings}, {}, []
+    if running.is_server:
+        names, defaults = {*own.settings, *named} - {*LOG_SETTINGS, PLUGIN_CODE}, _SERVER_DEFAULTS
+    elif running.version != own.version:
+        found.append(Difference("trimaran", running.version, own.version))
+    sides = [{**defaults, **each.settings} for each in (running, own)]
+    both_back_up = BACKUP in running.protections(waived) and BACKUP in own.protections(())
+    for name in sorted(names):
+        there, here = (side.get(name, "the default") for side in sides)
+        is_repeated = name.startswith(PLUGIN) and any(
+            each.startswith(("the default", "<hash")) for each in (there, here)
+        )
+        if there != here and not is_repeated:
+            is_unsafe = bool(_UNSAFE.fullmatch(name)) or (name == "tasks.backup.key_file" and both_back_up)
+            found.append(Difference(name, there, here, is_unsafe and not _are_copies(there, here)))
+    return found
+
+
+def _are_copies(*paths: str) -> bool:
+    """Each release of an application may have its own folder, with the same policy or key in it."""
+    with suppress(OSError):
+        return all(map(os.path.isabs, paths)) and filecmp.cmp(paths[0], paths[1], shallow=False)
+    return False
+
+
+def check_terms(plan: Plan, running: Terms, facts: Facts, *, is_opening: bool) -> StoreConflictError | None:
+    """Returns the error if the program must not use the store. Otherwise it logs the differences."""
+    own, path = plan.terms, plan.data_dir
+    found = differences(own, running, plan.named, facts.waived)
+    holder = "`trimaran serve`" if running.is_server else "another process"
+    if unsafe := "; ".join(str(each) for each in found if each.is_unsafe):
+        return StoreConflictError(
+            f"{path} is open in {holder}, and {unsafe}. Use the same everywhere; to change storage, encryption or "
+            "access control, first stop all processes that have the store open"
+        )
+    misses_restore = own.settings.get("tasks.backup.restore") == "true" and BACKUP not in running.protections(())
+    if is_opening and misses_restore and (not facts.has_data or is_unrelated_to_backup(path)):
+        return StoreConflictError(
+            f"{path} is open in a process without a backup, so backup_restore has had no effect: stop all "
+            "processes that have the store open, and use the same settings everywhere"
+        )
+    if found:
+        listed, until = "; ".join(map(str, found)), _awaited_event(plan, running, facts)
+        LOG.warning("%s is open in %s, and %s. The change is pending until %s", path, holder, listed, until)
+    elif not is_opening:
+        LOG.info("%s now uses this process's release and settings", path)
+    return None
+
+
+def _awaited_event(plan: Plan, running: Terms, facts: Facts) -> str:
+    if running.is_server:
+        return "the server is restarted with it"
+    if names := plan.terms.omits(running, facts.waived):
+        command = forget_command(plan.data_dir, names)
+        return f"the host restarts, because it would end {', '.join(names)}. If that is intended, run `{command}`"
+    is_adding = plan.terms.standing(running, facts.waived) is Standing.ADDING
+    return "a new host has started" if is_adding else "the other processes have left"

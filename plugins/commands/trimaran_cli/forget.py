@@ -1,0 +1,39 @@
+"""`trimaran forget`: removes protections that a store's processes omit on purpose from its record."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import click
+
+from trimaran.failures import StartupError
+from trimaran_cli.offline import OfflineCommand
+from trimaran_cli.values import UserPath
+from trimaran_host.shared.run_directory import RunDirectory
+from trimaran_settings import record
+
+
+@click.command(cls=OfflineCommand)
+@click.argument("data_dir", type=UserPath(exists=True, file_okay=False, path_type=Path))
+@click.argument("names", metavar="PROTECTION...", nargs=-1, required=True)
+def forget(data_dir: Path, names: tuple[str, ...]) -> None:
+    """Remove protections from the record of the embedded or shared store in DATA_DIR.
+
+    A store remembers its backup, checks, audit log and access control, so that a process cannot drop them by mistake.
+    The warning about an omitted one has the name to give here, such as audit_log or admission=limits.
+    A running host keeps the protection until the processes that pass it have left.
+    """
+    run = RunDirectory(data_dir)
+    try:
+        facts = run.observe()
+        running = facts.terms.protections(()) if facts.terms and facts.clients else []
+        known = list(dict.fromkeys([*record.read_protections(data_dir), *running]))
+        if unknown := [name for name in names if name not in known]:
+            listed = f"it has {', '.join(known)}" if known else "it has none"
+            raise click.ClickException(f"{data_dir} has no protection {unknown[0]}; {listed}")
+        record.forget(data_dir, names)
+        if facts.terms:
+            run.waive(facts.terms, [name for name in names if name in running])
+    except (OSError, StartupError) as error:
+        raise click.ClickException(str(error)) from error
+    click.echo(f"Removed from the record of {data_dir}: {', '.join(names)}")

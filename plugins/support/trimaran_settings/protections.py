@@ -1,0 +1,78 @@
+"""Names a store's protections, and tells an omitted one from a changed one. Pure, and quick to import.
+
+A name is the keyword that provides the protection, and for a plugin also its name: `audit_log`, `admission=limits`.
+The keyword is its *kind*.
+"""
+
+from __future__ import annotations
+
+import shlex
+from collections import Counter
+from collections.abc import Collection, Iterable
+from pathlib import Path
+from typing import Any, Final
+
+AUDIT_LOG: Final = "audit_log"
+BACKUP: Final = "backup_url"
+BACKUP_KEY: Final = "backup_key_file"
+#: The keywords that select protecting plugins, and the kinds of those plugins.
+SETTINGS: Final = {
+    "authorization": "authorizer",
+    "auth_passwords": "auth",
+    "auth_callers": "auth",
+    "admission": "admission",
+    "observers": "observer",
+}
+#: The authorizer of a store that has selected none.
+DEFAULT_AUTHORIZER: Final = "rbac"
+
+
+def named(setting: str, plugins: Iterable[Any]) -> dict[str, Any]:
+    """The plugins that a keyword selects, by their names as protections."""
+    found: dict[str, Any] = {}
+    for plugin in plugins:
+        name = f"{setting}={_name_of(plugin)}"
+        name = AUDIT_LOG if name == "observers=audit" else name
+        namesakes = sum(each.partition("#")[0] == name for each in found)
+        found[f"{name}#{namesakes + 1}" if namesakes else name] = plugin
+    return {name: each for name, each in found.items() if name != f"authorization={DEFAULT_AUTHORIZER}"}
+
+
+def _name_of(plugin: Any) -> str:
+    """A function's name has its module, so it differs from that of any installed plugin."""
+    if isinstance(plugin, str) or hasattr(plugin, "api_version"):
+        return str(getattr(plugin, "name", plugin))
+    for wrapper_field in ("authorize", "admit", "record", "func"):
+        plugin = getattr(plugin, wrapper_field, plugin)
+    plugin = plugin if hasattr(plugin, "__qualname__") else type(plugin)
+    return f"{plugin.__module__}.{plugin.__qualname__}"
+
+
+def selection_of(name: str) -> tuple[str, str]:
+    """The keyword that selects a protection's plugin, and the plugin's name."""
+    setting, _, plugin = name.partition("#")[0].partition("=")
+    return ("observers", "audit") if setting == AUDIT_LOG else (setting, plugin) if plugin else ("tasks", "backup")
+
+
+def table_of(name: str) -> str:
+    """The name of the table that has a protection's options."""
+    setting, plugin = selection_of(name)
+    return f"{SETTINGS.get(setting, setting)}.{plugin}"
+
+
+def omitted(earlier: Collection[str], selected: Collection[str], protecting: Collection[str]) -> list[str]:
+    """The `earlier` protections that are neither `selected` now, nor each replaced by a new one of the same kind.
+
+    `protecting` are those among the selected that count as protections, which an optional observer does not.
+    """
+    gone = [name for name in earlier if name not in selected]
+    lacking = Counter(map(_kind, gone)) - Counter(_kind(name) for name in protecting if name not in earlier)
+    return [name for name in gone if _kind(name) in lacking]
+
+
+def _kind(name: str) -> str:
+    return name.partition("=")[0]
+
+
+def forget_command(data_dir: Path, names: Iterable[str]) -> str:
+    return shlex.join(["trimaran", "forget", str(data_dir), *names])
