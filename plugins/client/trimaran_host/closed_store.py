@@ -10,12 +10,14 @@ from typing import Final
 
 from trimaran.api.policy import Request
 from trimaran.disk.datadir import read_format
+from trimaran.hooks.loader import ADMISSION, OBSERVER, installed
 from trimaran.node import ConfigError
 from trimaran.runtime.storage.repair_files import read_peers
 from trimaran_host.shared.earlier_releases import outdates_record, parsed
 from trimaran_host.shared.run_directory import RunDirectory
 from trimaran_settings.keywords import Resolved, resolve
-from trimaran_settings.record import FILE, Record, make_record, read_record
+from trimaran_settings.protections import named, table_of
+from trimaran_settings.record import FILE, Record, make_record, read_record, without
 
 _REQUIRED: Final = ("storage", "log_storage", "wrappers", "authorization")
 _ADVICE: Final = "run the command while the store's program has it open with open_store"
@@ -34,9 +36,12 @@ def guest_settings(run: RunDirectory) -> Resolved:
         lacking.append("wrappers")
     if lacking:
         raise ConfigError(f"{run.data_dir} is closed, and only its program has the setting {lacking[0]}: {_ADVICE}")
+    missing = [name for name in _checks(record) if not _is_installed(table_of(name))]
+    is_unchecked = "admission" in record.incomplete or not set(missing).isdisjoint(record.protections)
+    record = without(record, missing)
     keywords = {"storage": stored.get("state"), "log_storage": stored.get("log"), **record.settings}
     resolved = resolve(keywords | {"data_dir": run.data_dir, "log_level": "info"})
-    checks = [closed_store] if "admission" in record.incomplete else []
+    checks = [closed_store] if is_unchecked else []
     config = replace(
         resolved.config,
         admission=(*resolved.config.admission, *checks),
@@ -47,6 +52,15 @@ def guest_settings(run: RunDirectory) -> Resolved:
         has_earlier_clients=record.has_network,
     )
     return resolved._replace(config=config)
+
+
+def _checks(record: Record) -> list[str]:
+    return [name for setting in ("admission", "observers") for name in named(setting, record.listed(setting))]
+
+
+def _is_installed(table: str) -> bool:
+    kind, _, name = table.partition(".")
+    return any(point.name == name for point in installed(ADMISSION if kind == "admission" else OBSERVER))
 
 
 def closed_store(request: Request) -> str | None:
@@ -65,4 +79,4 @@ def _newest_record(run: RunDirectory) -> Record:
     record = make_record(given, options, has_network=any(name.startswith("listen_") for name in given))
     if terms is None:  # nothing is known about the program's checks
         record.incomplete.append("admission")
-    return record._replace(settings=record.settings | {"auto_compaction_retention": "0"})
+    return record._replace(settings=record.settings | {"auto_compaction_retention": "0"}, protections=_checks(record))

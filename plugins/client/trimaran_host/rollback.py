@@ -54,7 +54,7 @@ async def wait_for_rollback(run: RunDirectory, node: trimaran.node.Node, own: Te
                         _LOG.info("stopping: all clients run an older release")
                         return
         except (OSError, ApiError, StartupError) as error:
-            _LOG.warning("rollback_failed reason=%s", error)
+            node.log.warning("rollback_failed", reason=str(error))
             await trio.sleep(RETRY_S)
 
 

@@ -7,21 +7,20 @@ from __future__ import annotations
 
 import logging
 import os
-from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
 import trio
 
 from trimaran.disk.datadir import is_used
-from trimaran.hooks.loader import PluginError, Plugins
+from trimaran.hooks.loader import Plugins
 from trimaran.node import check_plugins
 from trimaran_host.ports import check_new_ports
 from trimaran_host.shared.decision import Role, Step
 from trimaran_host.shared.differences import differences
 from trimaran_host.shared.participant import Participant
 from trimaran_host.shared.run_directory import RunDirectory
-from trimaran_host.shared.terms import Standing, Terms
+from trimaran_host.shared.terms import Terms
 from trimaran_host.sharing import POLL_S
 from trimaran_host.starting.logs import node_logger
 from trimaran_host.starting.sequence import prepare_backup
@@ -57,10 +56,9 @@ async def _check(run: RunDirectory, running: Terms, own: Terms, resolved: Resolv
         os.close(os.open(audit, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_NONBLOCK, 0o600))
     check_new_ports(run, config, running)
     # Only an open observer says whether it is required. It is opened beside the old host only if the answer matters.
-    waived, known = run.observe().waived, [AUDIT_LOG, *running.protections(())]
+    waived = run.observe().waived
+    known = [AUDIT_LOG, *running.protections(waived)]
     new = {name: each for name, each in named("observers", config.observers).items() if name not in known}
-    standing = own.standing(running, waived)
-    if standing is not own.standing(running, waived | {(own.digest, name) for name in new}):
-        with suppress(*([] if standing is Standing.ADDING else [PluginError])):  # the old one may hold what it needs
-            flags = await are_required(list(new.values()), config, plugins, log)
-            run.waive(own, [name for name, is_required in zip(new, flags, strict=True) if not is_required])
+    if own.standing(running, waived) is not own.standing(running, waived | {(own.digest, name) for name in new}):
+        flags = await are_required(list(new.values()), config, plugins, log)
+        run.waive(own, [name for name, is_required in zip(new, flags, strict=True) if not is_required])

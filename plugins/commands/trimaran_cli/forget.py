@@ -6,11 +6,13 @@ from pathlib import Path
 
 import click
 
+from trimaran.disk.datadir import is_used
 from trimaran.failures import StartupError
 from trimaran_cli.offline import OfflineCommand
 from trimaran_cli.values import UserPath
 from trimaran_host.shared.run_directory import RunDirectory
 from trimaran_settings import record
+from trimaran_settings.protections import BACKUP, BACKUP_KEY
 
 
 @click.command(cls=OfflineCommand)
@@ -25,15 +27,20 @@ def forget(data_dir: Path, names: tuple[str, ...]) -> None:
     """
     run = RunDirectory(data_dir)
     try:
+        if not (is_used(data_dir) or run.path.exists()):
+            raise click.ClickException(f"{data_dir} is not a store's data directory")
         facts = run.observe()
-        running = facts.terms.protections(()) if facts.terms and facts.clients else []
+        running = facts.terms.protections() if facts.terms and facts.clients else []
         known = list(dict.fromkeys([*record.read_protections(data_dir), *running]))
         if unknown := [name for name in names if name not in known]:
             listed = f"it has {', '.join(known)}" if known else "it has none"
             raise click.ClickException(f"{data_dir} has no protection {unknown[0]}; {listed}")
+        names += (BACKUP_KEY,) if BACKUP in names and BACKUP_KEY in known and BACKUP_KEY not in names else ()
         record.forget(data_dir, names)
         if facts.terms:
             run.waive(facts.terms, [name for name in names if name in running])
     except (OSError, StartupError) as error:
         raise click.ClickException(str(error)) from error
     click.echo(f"Removed from the record of {data_dir}: {', '.join(names)}")
+    if facts.is_in_use and not set(names).isdisjoint(running):
+        click.echo("Running processes still pass it. The host keeps it until they have left.")

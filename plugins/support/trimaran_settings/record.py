@@ -10,6 +10,7 @@ import json
 import os
 from collections.abc import Collection, Mapping
 from contextlib import suppress
+from copy import deepcopy
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
@@ -18,7 +19,7 @@ from trimaran.disk.fsync import fsync_dir, fsync_file, replace_file
 from trimaran.hooks.storage import StorageError
 from trimaran.node import ConfigError, NodeConfig
 from trimaran_settings import protections
-from trimaran_settings.backup_mark import HAD_BACKUP
+from trimaran_settings.backup_mark import BEGAN_EMPTY, HAD_BACKUP
 from trimaran_settings.protections import BACKUP, BACKUP_KEY, named, selection_of, table_of
 from trimaran_support.secrets import without_secrets
 
@@ -139,19 +140,24 @@ def _select(record: Record, setting: str, plugins: list[str]) -> None:
     record.settings.update({setting: ",".join(plugins)} if plugins else {})
 
 
-def forget(data_dir: Path, names: Collection[str]) -> None:
-    """Raises ConfigError, or OSError."""
-    if (record := read_record(data_dir)) is None:
-        if BACKUP in names:
-            (data_dir / HAD_BACKUP).unlink(missing_ok=True)
-        return
+def without(record: Record, names: Collection[str]) -> Record:
+    """A record that selects none of these plugins. Its list of protections is unchanged."""
+    record = record._replace(settings=deepcopy(record.settings))
     for name in names:
         setting, plugin = selection_of(name)
         _select(record, setting, [each for each in record.listed(setting) if each != plugin])
         record.settings.get("plugin_options", {}).pop(table_of(name), None)
-    gone = {*names, *[BACKUP_KEY] * (BACKUP in names)}
-    record = record.with_protections([name for name in record.protections if name not in gone])
-    replace_file(_path(data_dir), _encoded(record._asdict()), like=_path(data_dir))
+    return record
+
+
+def forget(data_dir: Path, names: Collection[str]) -> None:
+    """Raises ConfigError, or OSError."""
+    if record := read_record(data_dir):
+        record = without(record, names).with_protections([name for name in record.protections if name not in names])
+        replace_file(_path(data_dir), _encoded(record._asdict()), like=_path(data_dir))
+    elif BACKUP in names:  # a server's store has only the marks
+        for mark in (BEGAN_EMPTY, HAD_BACKUP):
+            (data_dir / mark).unlink(missing_ok=True)
 
 
 def void_record(data_dir: Path) -> None:

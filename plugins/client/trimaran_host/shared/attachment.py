@@ -22,13 +22,13 @@ from trimaran_client.remote.visits import Visits
 from trimaran_client.system import SYSTEM
 from trimaran_host.shared import decision
 from trimaran_host.shared.decision import Process, Role, Step, Store
-from trimaran_host.shared.differences import check_terms
+from trimaran_host.shared.differences import conflict, log_standing
 from trimaran_host.shared.launch import EXIT_S, launch, leave
 from trimaran_host.shared.participant import POLL_S, Participant
 from trimaran_host.shared.plan import Plan
 from trimaran_host.shared.restarts import Restarts
 from trimaran_host.shared.run_directory import ClientFile, RunDirectory
-from trimaran_host.shared.terms import StoreConflictError, Terms
+from trimaran_host.shared.terms import Standing, StoreConflictError, Terms
 
 #: A host that dies this often before it is ready was not just killed.
 _LAUNCHES_MAX: Final = 3
@@ -49,6 +49,7 @@ class Attachment(Participant):
         self._was_served, self._failure = False, ""
         #: The terms that it has accepted, the data directory once it has joined, and whether that has had data.
         self._accepted: Terms | None = parent._accepted if parent else None
+        self._standing: Standing | None = parent._standing if parent else None
         self._directory: os.stat_result | None = parent._directory if parent else None
         self._had_data: bool = parent._had_data if parent else False
         if parent:
@@ -136,7 +137,7 @@ class Attachment(Participant):
         if self._restarts.failed(error, SYSTEM.monotonic()):
             LOG.error("the store has no host: %s", error)
 
-    def completed(self, me: Process) -> Process:
+    def with_own_state(self, me: Process) -> Process:
         if me.role is Role.LEAVING_PROGRAM:
             return me
         if error := self._check_store(me) or self._check_terms():
@@ -160,6 +161,7 @@ class Attachment(Participant):
         return me._replace(is_pausing=is_pausing, error=error)
 
     def _check_store(self, me: Process) -> StartupError | None:
+        """If it is still the same store, this also prepares the run directory for joining."""
         path, has_data = self.run.data_dir, self.facts.has_data
         is_same = self._directory is None or (path.exists() and os.path.samestat(path.stat(), self._directory))
         if not is_same or (self._had_data and not has_data):
@@ -178,8 +180,11 @@ class Attachment(Participant):
             return None
         if running is None:
             return None if self.last_seen else self.run.unknown_terms()
-        if running != self._accepted:
-            if error := check_terms(self.plan, running, facts, is_opening=self._accepted is None):
-                return error
-            self._accepted = running
+        is_opening, standing = self._accepted is None, facts.standing(self.terms)
+        if running != self._accepted and (error := conflict(self.plan, running, facts, is_opening=is_opening)):
+            return error
+        # While a host starts, it is not known which of its observers are required.
+        if running != self._accepted or (standing is not self._standing and facts.store is Store.SERVED):
+            log_standing(self.plan, running, facts, is_opening=is_opening)
+            self._accepted, self._standing = running, standing
         return None

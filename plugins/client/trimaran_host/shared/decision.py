@@ -3,7 +3,7 @@
 A host that changes the terms (terms.py) of an open store is a *successor*.
 
 Invariants: there is at most one host. No program joins a background host that has no other client, because that is either
-exiting or a command's. Terms that were replaced are *superseded*, and return only once the newer ones are unused, so hosts
+exiting or a command's. Terms that were changed are *superseded*, and return only once the newer ones are unused, so hosts
 never alternate. tests/plugins/client/shared/test_interleavings.py checks these.
 """
 
@@ -84,6 +84,11 @@ class Facts(NamedTuple):
         """Whether a client depends on the terms in force."""
         return self.terms is not None and not self.clients.isdisjoint({self.terms.digest, NO_DIGEST})
 
+    def standing(self, own: Terms) -> Standing:
+        """A client of release 0.5 cannot use a host with an addition."""
+        standing = own.standing(self.terms, self.waived) if self.terms else Standing.YIELDING
+        return Standing.PENDING if standing is Standing.ADDING and NO_DIGEST in self.clients else standing
+
     @property
     def store(self) -> Store:
         if self.has_host and not (self.clients or self.has_server):
@@ -138,13 +143,9 @@ def decide(facts: Facts, me: Process) -> Step:
             return _successor(facts, me)
 
 
-def _standing(facts: Facts, me: Process) -> Standing:
-    return me.terms.standing(facts.terms, facts.waived) if facts.terms else Standing.YIELDING
-
-
 def _is_due(facts: Facts, me: Process) -> bool:
     """Whether its terms should replace those of the host that is serving."""
-    standing = _standing(facts, me)
+    standing = facts.standing(me.terms)
     is_unused = not facts.is_in_use and (not me.was_in_force or me.waited_s > SUPERSEDED_S)
     return standing is Standing.ADDING or (standing is Standing.PENDING and is_unused)
 
@@ -157,7 +158,7 @@ def _program(facts: Facts, me: Process) -> Step:
         return Step.WAIT if store in (Store.STOPPING, Store.FOR_COMMANDS) else Step.JOIN
     if store in (Store.SERVER_DOWN, Store.TAKEN):
         return Step.REFUSE
-    standing, succeed = _standing(facts, me), Step.WAIT if facts.has_next else Step.SUCCEED
+    standing, succeed = facts.standing(me.terms), Step.WAIT if facts.has_next else Step.SUCCEED
     if store is Store.SERVED:
         is_unprotected = standing is Standing.ADDING and me.waited_s < ADDING_S and not me.is_pausing
         return succeed if is_unprotected else Step.DIAL
@@ -165,7 +166,10 @@ def _program(facts: Facts, me: Process) -> Step:
         return Step.WAIT
     if standing is Standing.IN_FORCE:
         return Step.LAUNCH
-    is_overdue = me.waited_s > PATIENCE_S and not me.was_in_force
+    # A process that has added a protection may be paused. It takes over again when it resumes.
+    is_overdue = me.waited_s > PATIENCE_S and (
+        not me.was_in_force or (standing is Standing.OMITTING and not facts.failure)
+    )
     return succeed if standing is Standing.ADDING or is_overdue or not facts.is_in_use else Step.WAIT
 
 

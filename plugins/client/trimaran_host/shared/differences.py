@@ -12,9 +12,9 @@ from typing import Final, NamedTuple
 from trimaran_client.log_relay import LOG
 from trimaran_host.shared.decision import Facts
 from trimaran_host.shared.plan import Plan
-from trimaran_host.shared.terms import LOG_SETTINGS, PLUGIN, PLUGIN_CODE, Standing, StoreConflictError, Terms
+from trimaran_host.shared.terms import LOG_SETTINGS, PLUGIN, PLUGIN_CODE, Standing, StoreConflictError, Terms, Waived
 from trimaran_settings.backup_mark import is_unrelated_to_backup
-from trimaran_settings.protections import BACKUP, forget_command
+from trimaran_settings.protections import BACKUP, BACKUP_KEY, forget_command
 
 #: A server behaves as if it had these settings.
 _SERVER_DEFAULTS: Final = {"auto_compaction_retention": "'0'", "auto_disarm_nospace": "False"}
@@ -36,9 +36,7 @@ class Difference(NamedTuple):
         return f"{self.name} is {self.there} there and {self.here} here"
 
 
-def differences(
-    own: Terms, running: Terms, named: Collection[str] = (), waived: Collection[tuple[str, str]] = ()
-) -> list[Difference]:
+def differences(own: Terms, running: Terms, named: Collection[str] = (), waived: Waived = ()) -> list[Difference]:
     """`named`: the settings that the program has given. It accepts a server's values for all others."""
     names, defaults, found = {*own.settings, *running.settings}, {}, []
     if running.is_server:
@@ -46,14 +44,16 @@ def differences(
     elif running.version != own.version:
         found.append(Difference("trimaran", running.version, own.version))
     sides = [{**defaults, **each.settings} for each in (running, own)]
-    both_back_up = BACKUP in running.protections(waived) and BACKUP in own.protections(())
+    # A host of this release has recorded its key, so a process that omits that cannot upload without it.
+    may_omit_key = running.version == own.version and not running.is_server and BACKUP_KEY not in own.protections()
+    needs_same_key = BACKUP in running.protections(waived) and BACKUP in own.protections() and not may_omit_key
     for name in sorted(names):
         there, here = (side.get(name, "the default") for side in sides)
         is_repeated = name.startswith(PLUGIN) and any(
             each.startswith(("the default", "<hash")) for each in (there, here)
         )
         if there != here and not is_repeated:
-            is_unsafe = bool(_UNSAFE.fullmatch(name)) or (name == "tasks.backup.key_file" and both_back_up)
+            is_unsafe = bool(_UNSAFE.fullmatch(name)) or (name == "tasks.backup.key_file" and needs_same_key)
             found.append(Difference(name, there, here, is_unsafe and not _are_copies(there, here)))
     return found
 
@@ -65,35 +65,41 @@ def _are_copies(*paths: str) -> bool:
     return False
 
 
-def check_terms(plan: Plan, running: Terms, facts: Facts, *, is_opening: bool) -> StoreConflictError | None:
-    """Returns the error if the program must not use the store. Otherwise it logs the differences."""
+def conflict(plan: Plan, running: Terms, facts: Facts, *, is_opening: bool) -> StoreConflictError | None:
+    """The error if the program must not use the store."""
     own, path = plan.terms, plan.data_dir
-    found = differences(own, running, plan.named, facts.waived)
-    holder = "`trimaran serve`" if running.is_server else "another process"
-    if unsafe := "; ".join(str(each) for each in found if each.is_unsafe):
+    if unsafe := [str(each) for each in differences(own, running, plan.named, facts.waived) if each.is_unsafe]:
         return StoreConflictError(
-            f"{path} is open in {holder}, and {unsafe}. Use the same everywhere; to change storage, encryption or "
-            "access control, first stop all processes that have the store open"
+            f"{path} is open in {_holder(running)}, and {'; '.join(unsafe)}. Use the same everywhere; to change storage, "
+            "encryption or access control, first stop all processes that have the store open"
         )
-    misses_restore = own.settings.get("tasks.backup.restore") == "true" and BACKUP not in running.protections(())
+    misses_restore = own.settings.get("tasks.backup.restore") == "true" and BACKUP not in running.protections()
     if is_opening and misses_restore and (not facts.has_data or is_unrelated_to_backup(path)):
         return StoreConflictError(
             f"{path} is open in a process without a backup, so backup_restore has had no effect: stop all "
             "processes that have the store open, and use the same settings everywhere"
         )
-    if found:
-        listed, until = "; ".join(map(str, found)), _awaited_event(plan, running, facts)
-        LOG.warning("%s is open in %s, and %s. The change is pending until %s", path, holder, listed, until)
-    elif not is_opening:
-        LOG.info("%s now uses this process's release and settings", path)
     return None
 
 
-def _awaited_event(plan: Plan, running: Terms, facts: Facts) -> str:
+def log_standing(plan: Plan, running: Terms, facts: Facts, *, is_opening: bool) -> None:
+    path, standing = plan.data_dir, facts.standing(plan.terms)
+    outcome = "The change is pending until the other processes have left"
     if running.is_server:
-        return "the server is restarted with it"
-    if names := plan.terms.omits(running, facts.waived):
-        command = forget_command(plan.data_dir, names)
-        return f"the host restarts, because it would end {', '.join(names)}. If that is intended, run `{command}`"
-    is_adding = plan.terms.standing(running, facts.waived) is Standing.ADDING
-    return "a new host has started" if is_adding else "the other processes have left"
+        outcome = "The change is pending until the server is restarted with it"
+    elif standing is Standing.ADDING:
+        outcome = "This process adds a protection, so a new host takes over"
+    elif standing is Standing.OMITTING:
+        names = plan.terms.omits(running, facts.waived)
+        outcome = (
+            f"The change stays pending, because this process omits {', '.join(names)}. To remove that from the store, "
+            f"run `{forget_command(path, names)}`"
+        )
+    if found := "; ".join(map(str, differences(plan.terms, running, plan.named))):
+        LOG.warning("%s is open in %s, and %s. %s", path, _holder(running), found, outcome)
+    elif not is_opening:
+        LOG.info("%s now uses this process's release and settings", path)
+
+
+def _holder(running: Terms) -> str:
+    return "`trimaran serve`" if running.is_server else "another process"

@@ -1,4 +1,4 @@
-"""Everything in which releases 0.5 and 0.6 differ. Their clients and hosts may run beside those of this release.
+"""How the terms of releases 0.5 and 0.6 differ. Their clients and hosts may run beside those of this release.
 
 Release 0.5 accepts only its own terms, starts no successor, and writes no record for commands. Neither release lists its
 plugins in its terms, or replaces a newer host.
@@ -27,14 +27,14 @@ def series(version: str) -> list[int]:
     return [int(number) for number in re.findall("[0-9]+", version)[:2]]
 
 
-def is_first(version: str) -> bool:
+def is_0_5(version: str) -> bool:
     return series(version) == series(PROTOCOL)
 
 
 def as_stated_by(version: str, settings: Mapping[str, str], *, is_server: bool) -> dict[str, str]:
     """The same settings in the terms of an earlier release."""
     known = {name: text for name, text in settings.items() if not name.startswith("plugin ")}
-    if not is_first(version):
+    if not is_0_5(version):
         return known
     given = known.items() - (set() if is_server else _DEFAULTS_OF_0_5.items())
     return {name: text for name, text in given if name not in _NEW_IN_0_6}
@@ -59,7 +59,7 @@ def omits_backup_mark(version: str, settings: Mapping[str, str]) -> bool:
 
 
 def outdates_record(version: str, terms: Path, record: Path) -> bool:
-    return is_first(version) and record.exists() and terms.stat().st_mtime > record.stat().st_mtime
+    return is_0_5(version) and record.exists() and terms.stat().st_mtime > record.stat().st_mtime
 
 
 def parsed(settings: Mapping[str, str]) -> tuple[dict[str, Any], dict[str, dict[str, Any]]]:

@@ -72,7 +72,7 @@ class Guest(connect):
 class _Command(Participant):
     _failure, _retry_at = "", -inf
 
-    def completed(self, me: Process) -> Process:
+    def with_own_state(self, me: Process) -> Process:
         return me._replace(error=StartupError(self._failure) if SYSTEM.monotonic() < self._retry_at else None)
 
     async def find_host(self) -> None:

@@ -74,7 +74,7 @@ class Participant:
         self.file.close()
         self.release()
 
-    def completed(self, me: Process) -> Process:
+    def with_own_state(self, me: Process) -> Process:
         """A subclass adds its pauses and errors, from `self.facts`."""
         return me
 
@@ -86,7 +86,9 @@ class Participant:
             has_entry = is_next or run.names(run.host_lock, self._host_lock)
             role = Role.HOST if role is Role.SUCCESSOR and not is_next else role
         facts = self.facts = run.observe_locks() if role in HOSTS else run.observe(is_exclusive=is_exclusive)
-        self.me = self.completed(Process(role, self.terms, has_entry, self.was_in_force, self._waited_s(), is_pausing))
+        self.me = self.with_own_state(
+            Process(role, self.terms, has_entry, self.was_in_force, self._waited_s(), is_pausing)
+        )
         if has_entry and facts.terms and not (self.me.error or facts.store is Store.SERVER_DOWN):
             self.last_seen, self.was_in_force = facts.terms, self.was_in_force or facts.terms == self.terms
         return decide(facts, self.me)

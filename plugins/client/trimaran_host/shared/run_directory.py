@@ -8,7 +8,7 @@
     guest.lock  locked by a host that serves only commands
     join.lock   locked during each step that changes who uses or hosts the store (participant.py)
     terms       see terms.py; replaced only under join.lock
-    waived.*    named after terms: those of their checks, observers and backup that do not count as protections
+    waived.*    named after terms: protections that they do not provide, such as an optional or forgotten observer
     client-*    one for each client, named after its terms and locked while it is open; lists the leases that end with it
     guest-*     one for each command (guest.py); these two are called `joining` until they are locked
     host.log    the output of a background host

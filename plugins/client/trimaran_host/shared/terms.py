@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 
 from trimaran.failures import StartupError
 from trimaran_host.shared import earlier_releases as earlier
-from trimaran_settings.protections import AUDIT_LOG, BACKUP, omitted, table_of
+from trimaran_settings.protections import AUDIT_LOG, BACKUP, BACKUP_KEY, omitted, table_of
 
 LOG_SETTINGS: Final = ("log_level", "log_outputs", "log_format")
 PLUGIN_CODE: Final = "the code of the plugins"
@@ -18,6 +18,9 @@ PLUGIN_CODE: Final = "the code of the plugins"
 PLUGIN: Final = "plugin "
 #: The entries that change when a check or an observer is added, although each also has an entry of its own.
 _SUMMARIES: Final = ("admission", "observers", PLUGIN_CODE)
+_ENTRIES: Final = {AUDIT_LOG: "observer.audit.file", BACKUP: "tasks.backup.url", BACKUP_KEY: "tasks.backup.key_file"}
+#: Pairs of a digest and a protection that those terms do not provide, although they or the store's record name it.
+Waived = Collection[tuple[str, str]]
 
 
 class StoreConflictError(StartupError):
@@ -26,11 +29,14 @@ class StoreConflictError(StartupError):
 
 class Standing(Enum):
     IN_FORCE = auto()
-    #: They add a protection, and change nothing that the others have given. They take effect immediately.
+    #: They add a protection, and change none. They take effect immediately. Unless the host lacks a protection that the
+    #: store has recorded, they must also keep its release and every setting that it was given.
     ADDING = auto()
     #: They take effect when no client has the terms in force.
     PENDING = auto()
-    #: They omit a protection, or the host is newer or a server. They never replace a running host.
+    #: They omit a protection, so they never replace a running host.
+    OMITTING = auto()
+    #: The host is a server, or is newer and must step down on its own, because only it can convert the data back.
     YIELDING = auto()
 
 
@@ -43,7 +49,7 @@ class Terms(NamedTuple):
 
     @property
     def digest(self) -> str:
-        if earlier.is_first(self.version):
+        if earlier.is_0_5(self.version):
             return earlier.NO_DIGEST
         return hashlib.sha256(json.dumps(self, sort_keys=True).encode()).hexdigest()[:16]
 
@@ -51,35 +57,38 @@ class Terms(NamedTuple):
         """The same terms in an earlier release."""
         return Terms(version, earlier.as_stated_by(version, self.settings, is_server=self.is_server), self.is_server)
 
-    def protections(self, waived: Collection[tuple[str, str]]) -> list[str]:
-        """`waived` has pairs of a digest and a name that does not count under it, such as an observer that is not required."""
+    def protections(self, waived: Waived = ()) -> list[str]:
         kinds, digest = (f"{PLUGIN}admission=", f"{PLUGIN}observers="), self.digest
         names = [name.removeprefix(PLUGIN) for name in self.settings if name.startswith(kinds)]
         names = names or earlier.checks_and_observers(self.settings)
-        names += [AUDIT_LOG] * ("observer.audit.file" in self.settings) + [BACKUP] * (
-            "tasks.backup.url" in self.settings
-        )
+        names += [name for name, entry in _ENTRIES.items() if entry in self.settings]
         return [name for name in names if name != "observers=audit" and (digest, name) not in waived]
 
-    def omits(self, running: Terms, waived: Collection[tuple[str, str]]) -> list[str]:
-        return omitted(running.protections(waived), self.protections(()), self.protections(waived))
+    def omits(self, running: Terms, waived: Waived) -> list[str]:
+        return omitted(running.protections(waived), self.protections(), self._adds(running, waived))
 
-    def standing(self, running: Terms, waived: Collection[tuple[str, str]]) -> Standing:
-        """A newer host must step down on its own, because only it can convert the data back."""
+    def standing(self, running: Terms, waived: Waived) -> Standing:
         if self.digest == running.digest:
             return Standing.IN_FORCE
         if running.is_server or earlier.series(running.version) > earlier.series(self.version):
             return Standing.YIELDING
         if self.omits(running, waived):
-            return Standing.YIELDING
-        adds = set(self.protections(waived)).difference(running.protections(waived))
-        return Standing.ADDING if adds and self._keeps(running, waived) else Standing.PENDING
+            return Standing.OMITTING
+        adds, given = self._adds(running, waived), [name for name in running.settings if name not in _SUMMARIES]
+        keeps_all = self.version == running.version and all(self.settings.get(n) == running.settings[n] for n in given)
+        restores = any((running.digest, name) in waived and name not in running.protections() for name in adds)
+        keeps_protections = all(self._entries(name) == running._entries(name) for name in running.protections(waived))
+        return Standing.ADDING if adds and keeps_protections and (keeps_all or restores) else Standing.PENDING
 
-    def _keeps(self, running: Terms, waived: Collection[tuple[str, str]]) -> bool:
-        """Whether these terms have the release, each given setting, and exactly the protections' options of `running`."""
-        tables = tuple(f"{table_of(name)}." for name in running.protections(waived))
-        names = {*running.settings, *(name for name in self.settings if name.startswith(tables))}.difference(_SUMMARIES)
-        return self.version == running.version and all(self.settings.get(n) == running.settings.get(n) for n in names)
+    def _adds(self, running: Terms, waived: Waived) -> list[str]:
+        """What is waived for the host is no protection here either, unless it is configured differently."""
+        same = [name for name in running.protections() if self._entries(name) == running._entries(name)]
+        return [name for name in self.protections(waived) if name not in (*same, *running.protections(waived))]
+
+    def _entries(self, protection: str) -> dict[str, str]:
+        table = table_of(protection)
+        own = (PLUGIN + protection, PLUGIN + table)
+        return {name: text for name, text in self.settings.items() if name in own or name.startswith(f"{table}.")}
 
     def may_replace(self, left: Terms) -> bool:
         """A server that is only restarting must not be replaced by a host without its policy, backup or peers."""

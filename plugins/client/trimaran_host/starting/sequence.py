@@ -16,7 +16,7 @@ import trio
 from trimaran.disk.datadir import is_used
 from trimaran.disk.fsync import replace_file
 from trimaran.hooks.loader import Plugins
-from trimaran.hooks.log import Logger
+from trimaran.hooks.log import Logger, QuietLog
 from trimaran.node import ConfigError, Node, NodeConfig, open_node
 from trimaran.runtime import node as runtime
 from trimaran_host.starting.discovery import Discovery
@@ -39,7 +39,7 @@ async def start_node(config: NodeConfig, discovery: Discovery, plugins: Plugins,
             selected, optional = selected_protections(given), _optional_observers(node)
             protecting = [name for name in selected if name not in optional]
             lacking = omitted(recorded, selected, protecting)
-            _warn(config, lacking, log)
+            _warn(config, lacking, [name for name in recorded if name not in (*selected, *lacking)], log)
             _record(given, protecting, lacking, log)
             _mark(config, log, is_new=is_new)
         try:
@@ -59,8 +59,9 @@ async def prepare_backup(config: NodeConfig, plugins: Plugins, log: Logger) -> N
 
 
 def not_protecting(node: Node, given: NodeConfig) -> list[str]:
-    """What was given, but is no protection of the running node: optional observers, and a backup that lacks its key."""
-    return _optional_observers(node) + [BACKUP] * ("backup" in given.tasks and "backup" not in node.config.tasks)
+    """What was given or is recorded, but does not protect the running node."""
+    named_ones = {*selected_protections(given), *_recorded(given, QuietLog())}
+    return sorted(named_ones.difference(selected_protections(node.config)).union(_optional_observers(node)))
 
 
 def is_running() -> bool:
@@ -83,11 +84,15 @@ def _recorded(config: NodeConfig, log: Logger) -> list[str]:
         return []
 
 
-def _warn(config: NodeConfig, lacking: list[str], log: Logger) -> None:
+def _warn(config: NodeConfig, lacking: list[str], swapped: list[str], log: Logger) -> None:
+    if config.is_embedded and (names := [name for name in swapped if not name.endswith("=unnamed")]):
+        log.warning(
+            "protection_replaced", reason=f"this store had {', '.join(names)}, and this process has another instead"
+        )
     command = forget_command(config.data_dir.absolute(), lacking)
     next_step = f"pass the same settings in every process. If the omission is intended, run `{command}`"
     if others := [name for name in lacking if name not in (BACKUP, BACKUP_KEY)]:
-        reason = f"this store had {', '.join(others)}, but is running without"
+        reason = f"this store had {', '.join(others)}, and this process omits that"
         log.warning("protection_omitted", reason=reason, next_step=next_step)
     if len(others) < len(lacking):
         cause = "none is running" if BACKUP in lacking else f"nothing is uploaded without its {BACKUP_KEY}"

@@ -1,6 +1,7 @@
 """Visits every interleaving of some programs and commands, and of the hosts that they start. Each may be killed at any step.
 
 One step is one observation of the run directory, or one change to it. Any timer may expire at any time.
+There is no server and no earlier release, and a host that fails is one that is killed.
 """
 
 from collections import defaultdict
@@ -11,9 +12,10 @@ from tests.plugins.client.shared.run_in_memory import DIGESTS, Files, Memory, Tu
 from trimaran_host.shared.decision import Role, Step
 
 #: The model's own knowledge of what each of the settings protects.
-PROTECTIONS = {"plain": set(), "limit": set(), "audit": {"audit"}, "moved audit": {"audit"}}
-PROTECTIONS["audit and check"] = {"audit", "check"}
+PROTECTIONS = defaultdict(set, {"audit": {"audit"}, "moved audit": {"audit"}, "audit and check": {"audit", "check"}})
+PROTECTIONS["optional and required"] = {"observer"}
 ADDS = {("plain", "audit"), ("plain", "moved audit"), ("plain", "audit and check"), ("audit", "audit and check")}
+ADDS.add(("optional", "optional and required"))
 #: Without clients, a host looks for them at most this often before it stops.
 POLLS_MAX = 2
 _HOSTS_MAX = 4
@@ -38,8 +40,10 @@ class Process(NamedTuple):
     turn: Turn | None = None
     #: The host that it is connected to, or waits for.
     other: int | None = None
-    #: A program: it has used a host with its own terms. A host: the step with which it has decided to stop.
-    fact: bool | Step = False
+    #: Whether a program has used a host with its own terms.
+    was_served: bool = False
+    #: The step with which a host has decided to stop.
+    stop: Step | None = None
 
 
 class World(NamedTuple):
@@ -61,7 +65,7 @@ class World(NamedTuple):
 
     def __str__(self):
         shown = [
-            f"{n}: {each.role.name} {each.memory.terms} {each.phase.name} {each.fact or ''}"
+            f"{n}: {each.role.name} {each.memory.terms} {each.phase.name} {each.stop or ''}"
             for n, each in self.running()
         ]
         return f"{' | '.join(shown)} {self.files[:-1]}"
@@ -113,7 +117,7 @@ class Search:
         elif process.role is Role.PROGRAM:
             role = Role.CONNECTED_PROGRAM if process.phase is Phase.CONNECTED else Role.PROGRAM
             yield from (self._continued(world, number, Turn(process.memory, role, each)) for each in (False, True))
-        elif process.phase is not Phase.CONNECTED and not process.fact:
+        elif process.phase is not Phase.CONNECTED and not process.stop:
             yield self._continued(world, number, Turn(process.memory, process.role, False))
         if process.memory.is_host:
             yield from self._node_moves(world, number, process)
@@ -121,10 +125,10 @@ class Search:
     def _node_moves(self, world, number, host):
         """The node runs beside the thread that decides when to stop."""
         files = world.files
-        if host.fact and host.phase is Phase.SERVING:
+        if host.stop and host.phase is Phase.SERVING:
             files = files._replace(socket=None) if files.socket == number else files
             yield world.having(number, host._replace(phase=Phase.CLOSING), files)
-        elif host.fact:
+        elif host.stop:
             yield world.without(number)
         elif host.phase is Phase.LOADING:
             assert files.data_lock is None, "there are two hosts"
@@ -164,14 +168,17 @@ class Search:
             if step is Step.SUCCEED:
                 other = lock if lock is not None and world.processes[lock] else None
                 process = process._replace(role=Role.HOST, phase=Phase.WAITING if other else Phase.LOADING, other=other)
-            return world.having(number, process._replace(fact=step in (Step.EXIT, Step.REFUSE) and step))
+            return world.having(number, process._replace(stop=step if step in (Step.EXIT, Step.REFUSE) else None))
         if step is Step.DIAL:
             self._check_dial(world, process, turn)
-            is_own = process.role is Role.PROGRAM and (process.fact or world.files.terms == memory.terms)
-            return world.having(number, process._replace(phase=Phase.CONNECTED, other=world.files.socket, fact=is_own))
+            is_own = process.role is Role.PROGRAM and (process.was_served or world.files.terms == memory.terms)
+            return world.having(
+                number, process._replace(phase=Phase.CONNECTED, other=world.files.socket, was_served=is_own)
+            )
         if step not in (Step.LAUNCH, Step.SUCCEED):
             return world
-        if process.fact and step is Step.SUCCEED and (world.files.terms, memory.terms) not in ADDS:
+        is_change = PROTECTIONS[world.files.terms] == PROTECTIONS[memory.terms]
+        if process.was_served and step is Step.SUCCEED and is_change:
             observed = [each for each in turn.results if hasattr(each, "clients")][-1]
             assert DIGESTS[observed.terms] not in observed.clients, "hosts alternate"
         role = Role.HOST if process.role is Role.PROGRAM else Role.HOST_FOR_COMMANDS
@@ -184,13 +191,16 @@ class Search:
         if client.role is Role.PROGRAM:
             host = world.processes[world.files.socket]
             assert host.role is Role.HOST, "a program uses a host for commands"
-            assert host.fact is not Step.EXIT, "a program uses a host that is exiting"
+            assert host.stop is not Step.EXIT, "a program uses a host that is exiting"
             assert host.memory.terms == world.files.terms, "a program uses a host without the terms in force"
             assert turn.has_waited or (host.memory.terms, client.memory.terms) not in ADDS, "an addition is delayed"
 
     def _check_takeover(self, world, terms):
         if (number := world.files.host_lock) is not None:
-            assert PROTECTIONS[world.processes[number].memory.terms] <= PROTECTIONS[terms], "a protection is removed"
+            running = world.processes[number].memory.terms
+            assert PROTECTIONS[running] <= PROTECTIONS[terms], "a protection is removed"
+            is_in_use = any(digest == DIGESTS[running] for _, digest in world.files.entries)
+            assert (running, terms) in ADDS or not is_in_use, "a change does not wait"
 
     def _check_ends(self, worlds, edges):
         """Without further kills or arrivals, every path ends in a cycle of states. None may change the terms."""
@@ -217,7 +227,7 @@ class Search:
         while hosts := world.running():
             for number, _ in hosts:
                 if host := world.processes[number]:
-                    polls[number] += not (host.turn or host.fact or world.files.join_lock is not None)
+                    polls[number] += not (host.turn or host.stop or world.files.join_lock is not None)
                     assert polls[number] <= POLLS_MAX, "a host outlives its clients"
                     world = next(self._moves(world, number))
 

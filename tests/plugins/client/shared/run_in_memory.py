@@ -18,6 +18,9 @@ SETTINGS = {
     "audit": {"observer.audit.file": "/a"},
     "moved audit": {"observer.audit.file": "/b"},
     "audit and check": {"observer.audit.file": "/a", "admission": "'limits'", "plugin admission=limits": ""},
+    "optional": {"plugin observers=optional": ""},
+    "optional and limit": {"plugin observers=optional": "", "max_txn_ops": "8"},
+    "optional and required": {"plugin observers=optional": "", "plugin observers=required": ""},
 }
 TERMS = {name: Terms("0.7.0", settings) for name, settings in SETTINGS.items()}
 DIGESTS = {name: terms.digest for name, terms in TERMS.items()}
@@ -79,6 +82,7 @@ class Files(NamedTuple):
             has_next=self.next_lock is not None,
             is_for_commands=self.guest_lock is not None,
             terms=self.terms,
+            waived=frozenset({(DIGESTS.get(self.terms), "observers=optional")}),
             is_served=bool(digests) and self.socket is not None,
             is_taken=is_exclusive and not has_host and self.data_lock is not None,
         )
@@ -191,7 +195,7 @@ def replay(turn):
     """Clear the cache after changing the code."""
     memory, run = turn.memory, _Run(turn.results)
     participant = Participant(run, TERMS[memory.terms], 3 if memory.is_host else None)
-    participant.completed = lambda me: me._replace(waited_s=1e9 * turn.has_waited)
+    participant.with_own_state = lambda me: me._replace(waited_s=1e9 * turn.has_waited)
     participant.file, participant.lock = _Entry(memory.has_entry), memory.lock and _File(run, memory.lock)
     participant.was_in_force = memory.was_in_force
     try:

@@ -113,7 +113,8 @@ def test_command_is_refused_if_the_last_settings_were_not_recorded(tmp_path, mon
 
 
 @pytest.mark.parametrize("observers", ["'other'", "'other','audit'", "'other,audit'", "rules.observe"])
-def test_audit_log_of_the_last_release_is_kept_beside_other_observers(tmp_path, observers):
+def test_audit_log_of_the_last_release_is_kept_beside_other_observers(tmp_path, monkeypatch, observers):
+    monkeypatch.setattr("trimaran_host.closed_store._is_installed", lambda _: True)
     open_node_blocking(data_dir=tmp_path).close()
     record.void_record(tmp_path)
     os.utime(tmp_path / record.FILE, (0, 0))  # from before a rollback

@@ -21,6 +21,7 @@ RELOAD, ADDITION, COMMAND = ("plain", "limit"), ("plain", "audit"), ("plain", "c
         ("plain", "audit", "audit"),
         ("plain", "audit", "moved audit"),
         ("plain", "audit", "audit and check"),
+        ("optional", "optional and limit", "optional and required"),
     ],
     ids=", ".join,
 )
@@ -71,10 +72,10 @@ BUGS = {
     "pending terms do not wait": (
         (DECISION + "_is_due", "not facts.is_in_use and ", ""),
         RELOAD,
-        "hosts alternate",
+        "a change does not wait",
     ),
     "superseded terms return when a host is late": (
-        (DECISION + "_program", " and not me.was_in_force", ""),
+        (DECISION + "_program", "not me.was_in_force or", "True or"),
         RELOAD,
         "hosts alternate",
     ),
@@ -89,10 +90,15 @@ BUGS = {
         "a protection is removed",
     ),
     "an addition waits": ((STANDING, "if adds and", "if not adds and"), ADDITION, "an addition is delayed"),
+    "an optional observer counts as an addition": (
+        ("trimaran_host.shared.terms:Terms._adds", "*same, ", "None, "),
+        ("optional", "optional and limit"),
+        "a change does not wait",
+    ),
     "a change counts as an addition": (
-        (STANDING, "adds and self._keeps(running, waived)", "True"),
+        (STANDING, "adds and keeps_protections and (keeps_all or restores)", "True"),
         ("audit", "moved audit"),
-        "hosts alternate",
+        "a change does not wait",
     ),
 }
 

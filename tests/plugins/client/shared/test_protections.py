@@ -5,7 +5,9 @@ import json
 import os
 import re
 import shlex
+import shutil
 import signal
+from contextlib import nullcontext
 from functools import partial
 from pathlib import Path
 from unittest.mock import Mock
@@ -57,9 +59,10 @@ def install(tmp_path, monkeypatch):
 
     def install(name, *, required, version=1, code=""):
         (info := site / f"{name}.dist-info").mkdir(exist_ok=True)
-        (site / f"{name}_{version}.py").write_text(OBSERVER.format(name=name, version=version, required=required))
+        module = f"{name}_{version}_{required}"  # this process keeps the modules of earlier tests
+        (site / f"{module}.py").write_text(OBSERVER.format(name=name, version=version, required=required))
         (info / "METADATA").write_text(f"Metadata-Version: 2.1\nName: {name}\nVersion: {version}\n")
-        (info / "entry_points.txt").write_text(f"[trimaran.observer]\n{name} = {name}_{version}\n")
+        (info / "entry_points.txt").write_text(f"[trimaran.observer]\n{name} = {module}\n")
         (info / "RECORD").write_text(f"{name}.py,sha256={code},1\n../../bin/x.py,sha256={os.urandom(4).hex()},1\n")
 
     (site := tmp_path / "site").mkdir()
@@ -94,20 +97,70 @@ def follow_advice(text):
         ({"admission": [first]}, {"admission": [second]}, Standing.PENDING),
         ({"admission": [first]}, LIMITS, Standing.PENDING),
         ({"admission": [partial(first, 1)]}, {"admission": [partial(first, 2), second]}, Standing.PENDING),
-        ({"admission": [first, second]}, {"admission": [first]}, Standing.YIELDING),
-        ({"admission": [first, second]}, LIMITS, Standing.YIELDING),
-        ({"admission": [first, first]}, {"admission": [first]}, Standing.YIELDING),
-        ({"audit_log": "a"}, LIMITS, Standing.YIELDING),
-        ({"audit_log": "a"}, {"observers": [Observer(first, required=True)]}, Standing.YIELDING),
-        ({"backup_url": "b"}, {"audit_log": "a"}, Standing.YIELDING),
+        ({"admission": [first, second]}, {"admission": [first]}, Standing.OMITTING),
+        ({"admission": [first, second]}, LIMITS, Standing.OMITTING),
+        ({"admission": [first, first]}, {"admission": [first]}, Standing.OMITTING),
+        ({"audit_log": "a"}, LIMITS, Standing.OMITTING),
+        ({"audit_log": "a"}, {"observers": [Observer(first, required=True)]}, Standing.OMITTING),
+        ({"backup_url": "b", "backup_key_file": "k"}, {"backup_url": "b"}, Standing.OMITTING),
+        ({"backup_url": "b"}, {"audit_log": "a"}, Standing.OMITTING),
     ],
 )
 def test_standing(running, own, standing):
     running, own = (make_plan("data", each).terms for each in (running, own))
     assert own.standing(running, ()) is standing
-    for version in ("0.5.0", "0.6.1") if len(running.protections(())) == 1 else ():
+    for version in ("0.5.0", "0.6.1") if len(running.protections()) == 1 else ():
         expected = Standing.PENDING if standing is Standing.ADDING else standing
         assert own.standing(running.stated_by(version), ()) is expected
+
+
+@pytest.mark.parametrize(
+    ("running", "own", "standing"),
+    [
+        ({"observers": [first, second]}, {"observers": [second]}, Standing.OMITTING),
+        ({"observers": [second]}, {"observers": [second], "max_txn_ops": 8}, Standing.PENDING),
+        ({"observers": [first, second]}, {"observers": [second, first]}, Standing.PENDING),
+        ({"observers": [second]}, {"observers": [second, first]}, Standing.ADDING),
+    ],
+)
+def test_optional_observer_of_the_host_is_no_protection_of_a_new_process(running, own, standing):
+    running, own = (make_plan("data", each).terms for each in (running, own))
+    assert own.standing(running, {(running.digest, f"observers={__name__}.second")}) is standing
+
+
+def test_addition_waits_for_the_clients_of_release_0_5():
+    running, own = (make_plan("data", each).terms for each in ({}, LIMITS))
+    standings = [decision.Facts(frozenset(each), terms=running).standing(own) for each in ([running.digest], [""])]
+    assert standings == [Standing.ADDING, Standing.PENDING]
+
+
+@pytest.mark.long
+def test_recorded_protection_returns_whatever_else_the_shell_has_passed():
+    recorded(**LIMITS)
+    with open_store_blocking("data", max_txn_ops=4), open_store_blocking("data", max_txn_ops=8, **LIMITS) as app:
+        assert is_checked(app)
+
+
+@pytest.mark.long
+def test_paused_process_that_has_added_a_protection_does_not_keep_the_store_down(tmp_path, monkeypatch):
+    monkeypatch.setattr(decision, "PATIENCE_S", 0)
+    with open_store_blocking("data") as app, holding(OPENING.replace(")", f", **{LIMITS})"), tmp_path) as script:
+        until(lambda: len(hosts(tmp_path / "data")) == 2)
+        script.send_signal(signal.SIGSTOP)
+        replace_host(tmp_path / "data")
+        assert not is_checked(app)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("required", [True, False])
+def test_commands_without_an_observers_package_can_read(tmp_path, install, required):
+    install("ledger", required=required)
+    recorded(observers="ledger")
+    shutil.rmtree(tmp_path / "site")
+    with guest(tmp_path / "data") as client:
+        assert client.get("k") is None
+        with pytest.raises(errors.ApiError, match="only its program") if required else nullcontext():
+            client.put("k", b"")
 
 
 def test_rebuilt_package_is_a_change_only_if_its_code_differs(install):
@@ -131,7 +184,7 @@ def test_open_shell_neither_delays_nor_ends_the_applications_protections(tmp_pat
             until(lambda: "payments/1" in (tmp_path / "audit.log").read_text())
         assert len(hosts(tmp_path / "data")) == 2
         assert shell.txn(compare=[lock.held])
-    assert "because it would end admission=limits, audit_log" in caplog.text
+    assert "because this process omits admission=limits, audit_log" in caplog.text
 
 
 @pytest.mark.long
@@ -190,14 +243,14 @@ def test_only_a_required_observer_is_added_at_once(tmp_path, install, required):
 @pytest.mark.long
 @pytest.mark.parametrize("required", [True, False])
 @pytest.mark.parametrize("instead", [(), "other"])
-def test_only_a_required_observer_outlasts_its_process(tmp_path, install, declined, required, instead):
+def test_only_a_required_observer_outlasts_its_process(tmp_path, install, declined, caplog, required, instead):
     install("ledger", required=required)
     install("other", required=False)
     with open_store_blocking("data", observers="ledger"):
         new = open_store_blocking("data", observers=instead, max_txn_ops=8)
     with new:
         if required:
-            until(lambda: not instead or list(tmp_path.glob("data/trimaran.run/waived.*")))
+            until(lambda: "this process omits observers=ledger" in caplog.text)
             declined()
         until(lambda: has_limit(new) != required)
     assert len(hosts(tmp_path / "data")) == 2 - required
@@ -274,9 +327,10 @@ def test_command_changes_no_key_without_a_required_observer(tmp_path, required):
             client.put("k", b"")
 
 
-def test_record_replaces_a_swapped_check_and_keeps_an_omitted_one():
+def test_record_replaces_a_swapped_check_and_keeps_an_omitted_one(caplog):
     assert recorded(admission=[first]).incomplete == ["admission"]
     assert (recorded(**LIMITS).protections, recorded().incomplete) == (["admission=limits"], [])
+    assert f"protection_replaced reason=this store had admission={__name__}.first" in caplog.text
     recorded(admission=[first, "limits"], plugin_options=LIMITS["plugin_options"])
     assert recorded(admission=[second]).protections == [
         f"admission={__name__}.second",
@@ -341,6 +395,7 @@ def test_process_without_the_recorded_key_uploads_nothing(tmp_path, caplog):
         script.put("other", b"secret")
         assert (files(), caplog.text.count("nothing is uploaded without its backup_key_file")) == (before, 2)
         open_store_blocking("data", **keyed).close()
+        script.put("later", b"secret")
     assert files() != before
     assert not any(b"secret" in each for each in files().values())
 

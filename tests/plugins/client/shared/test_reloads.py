@@ -256,10 +256,17 @@ def test_process_of_the_last_release_can_start_a_host_after_an_upgrade_in_place(
     ],
 )
 def test_only_storage_encryption_and_access_control_are_unsafe(names, is_unsafe):
-    common = {"tasks.backup.url": "/backup"}
+    common = {"tasks.backup.url": "/backup", "tasks.backup.key_file": "0"}
     for name in names.split():
         terms = [Terms("0.6.0", common), Terms("0.6.0", common | {name: "1"})]
         assert [differences(one, other)[0].is_unsafe for one, other in (terms, terms[::-1])] == [is_unsafe] * 2
+
+
+def test_omitted_backup_key_is_unsafe_only_beside_a_host_that_has_not_recorded_it():
+    own = Terms("0.7.0", {"tasks.backup.url": "/backup"})
+    keyed = [Terms(version, own.settings | {"tasks.backup.key_file": "/key"}) for version in ("0.7.0", "0.6.1")]
+    assert [differences(own, each)[-1].is_unsafe for each in keyed] == [False, True]
+    assert differences(keyed[0], own)[-1].is_unsafe
 
 
 def test_only_new_ports_are_checked_beside_a_host_of_the_last_release(tmp_path):
