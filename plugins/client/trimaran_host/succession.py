@@ -57,7 +57,7 @@ async def _check(run: RunDirectory, running: Terms, own: Terms, resolved: Resolv
     check_new_ports(run, config, running)
     # Only an open observer says whether it is required. It is opened beside the old host only if the answer matters.
     waived = run.observe().waived
-    known = [AUDIT_LOG, *running.protections(waived)]
+    known = [AUDIT_LOG, *running.protections()]
     new = {name: each for name, each in named("observers", config.observers).items() if name not in known}
     if own.standing(running, waived) is not own.standing(running, waived | {(own.digest, name) for name in new}):
         flags = await are_required(list(new.values()), config, plugins, log)

@@ -183,8 +183,8 @@ class Attachment(Participant):
         is_opening, standing = self._accepted is None, facts.standing(self.terms)
         if running != self._accepted and (error := conflict(self.plan, running, facts, is_opening=is_opening)):
             return error
-        # While a host starts, it is not known which of its observers are required.
-        if running != self._accepted or (standing is not self._standing and facts.store is Store.SERVED):
+        # Only a host that serves has said which of its protections are waived.
+        if facts.store is Store.SERVED and (running, standing) != (self._accepted, self._standing):
             log_standing(self.plan, running, facts, is_opening=is_opening)
             self._accepted, self._standing = running, standing
         return None

@@ -10,7 +10,7 @@ from contextlib import suppress
 from typing import Final, NamedTuple
 
 from trimaran_client.log_relay import LOG
-from trimaran_host.shared.decision import Facts
+from trimaran_host.shared.decision import Facts, Store
 from trimaran_host.shared.plan import Plan
 from trimaran_host.shared.terms import LOG_SETTINGS, PLUGIN, PLUGIN_CODE, Standing, StoreConflictError, Terms, Waived
 from trimaran_settings.backup_mark import is_unrelated_to_backup
@@ -67,8 +67,10 @@ def _are_copies(*paths: str) -> bool:
 
 def conflict(plan: Plan, running: Terms, facts: Facts, *, is_opening: bool) -> StoreConflictError | None:
     """The error if the program must not use the store."""
-    own, path = plan.terms, plan.data_dir
-    if unsafe := [str(each) for each in differences(own, running, plan.named, facts.waived) if each.is_unsafe]:
+    own, path, waived = plan.terms, plan.data_dir, facts.waived
+    if facts.store is not Store.SERVED and BACKUP_KEY not in running.protections():
+        waived |= {(running.digest, BACKUP)}  # the host has yet to say whether it uploads without a key
+    if unsafe := [str(each) for each in differences(own, running, plan.named, waived) if each.is_unsafe]:
         return StoreConflictError(
             f"{path} is open in {_holder(running)}, and {'; '.join(unsafe)}. Use the same everywhere; to change storage, "
             "encryption or access control, first stop all processes that have the store open"

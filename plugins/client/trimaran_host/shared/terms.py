@@ -81,9 +81,10 @@ class Terms(NamedTuple):
         return Standing.ADDING if adds and keeps_protections and (keeps_all or restores) else Standing.PENDING
 
     def _adds(self, running: Terms, waived: Waived) -> list[str]:
-        """What is waived for the host is no protection here either, unless it is configured differently."""
-        same = [name for name in running.protections() if self._entries(name) == running._entries(name)]
-        return [name for name in self.protections(waived) if name not in (*same, *running.protections(waived))]
+        """What the host was given is never new, even if it is waived. A backup without its recorded key does not run."""
+        lacks_key = (running.digest, BACKUP_KEY) in waived and BACKUP_KEY not in self.protections()
+        not_new = [*running.protections(), *([BACKUP] if lacks_key else [])]
+        return [name for name in self.protections(waived) if name not in not_new]
 
     def _entries(self, protection: str) -> dict[str, str]:
         table = table_of(protection)

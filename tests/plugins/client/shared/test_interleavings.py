@@ -91,7 +91,7 @@ BUGS = {
     ),
     "an addition waits": ((STANDING, "if adds and", "if not adds and"), ADDITION, "an addition is delayed"),
     "an optional observer counts as an addition": (
-        ("trimaran_host.shared.terms:Terms._adds", "*same, ", "None, "),
+        ("trimaran_host.shared.terms:Terms._adds", "*running.protections(), ", "*running.protections(waived), "),
         ("optional", "optional and limit"),
         "a change does not wait",
     ),

@@ -22,6 +22,7 @@ from tests.plugins.tasks.backup.live import cli
 from trimaran import errors, open_node_blocking, open_store_blocking
 from trimaran.hooks.policy import Observer
 from trimaran_host.shared import decision
+from trimaran_host.shared.differences import conflict
 from trimaran_host.shared.plan import make_plan
 from trimaran_host.shared.terms import Standing
 from trimaran_settings import record
@@ -126,6 +127,21 @@ def test_standing(running, own, standing):
 def test_optional_observer_of_the_host_is_no_protection_of_a_new_process(running, own, standing):
     running, own = (make_plan("data", each).terms for each in (running, own))
     assert own.standing(running, {(running.digest, f"observers={__name__}.second")}) is standing
+
+
+def test_keyed_process_judges_a_keyless_host_only_once_that_serves():
+    keyless, keyed = (make_plan("data", {"backup_url": "b"} | more) for more in ({}, {"backup_key_file": "k"}))
+    starting = decision.Facts(frozenset([keyless.terms.digest]), has_host=True, terms=keyless.terms)
+    uploading = starting._replace(is_served=True)
+    silent = uploading._replace(waived=frozenset([(keyless.terms.digest, "backup_url")]))
+    found = [conflict(keyed, keyless.terms, each, is_opening=True) for each in (starting, uploading, silent)]
+    assert ([bool(each) for each in found], silent.standing(keyed.terms)) == ([False, True, False], Standing.ADDING)
+
+
+def test_backup_without_its_recorded_key_is_no_addition():
+    running, own = (make_plan("data", each).terms for each in ({}, {"backup_url": "b"}))
+    lacking = {(running.digest, name) for name in ("backup_url", "backup_key_file")}
+    assert own.standing(running, lacking) is Standing.PENDING
 
 
 def test_addition_waits_for_the_clients_of_release_0_5():
