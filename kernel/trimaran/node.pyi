@@ -1,4 +1,5 @@
 from trimaran.member.base.config import AutoCompactionMode as AutoCompactionMode
+from trimaran.member.base.gate import WriteGate as WriteGate
 from trimaran.runtime.base.config import AUTO as AUTO
 from trimaran.runtime.base.config import DEFAULT_CLIENT_URL as DEFAULT_CLIENT_URL
 from trimaran.runtime.base.config import DEFAULT_NAME as DEFAULT_NAME

@@ -580,6 +580,20 @@ class NotRecording(StatusError):
         return NotRecording, (self.text,)
 
 
+class WritesPaused(StatusError):
+    """The store is a standby, and accepts writes only once the owner of its backup has stopped."""
+
+    code = StatusCode.UNAVAILABLE
+    retry_safe = True
+    PREFIX = "trimaran: writes are paused: "
+
+    def __init__(self, text: str) -> None:
+        super().__init__(StatusCode.UNAVAILABLE, text, retry_safe=True)
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return WritesPaused, (self.text,)
+
+
 def is_valid_status(error: ApiError) -> bool:
     """Whether an error that a plugin has made can be sent to a client."""
     return isinstance(error.code, int) and 0 < error.code <= max(StatusCode) and isinstance(error.text, str)
@@ -594,6 +608,8 @@ def from_status(code: int, text: str) -> ApiError:
         return NoSpace(text) if known is NoSpace else known()
     if code == StatusCode.UNAVAILABLE and text.endswith(NotRecording.SUFFIX):
         return NotRecording(text)
+    if code == StatusCode.UNAVAILABLE and text.startswith(WritesPaused.PREFIX):
+        return WritesPaused(text)
     return StatusError(StatusCode(code) if 0 <= code <= max(StatusCode) else StatusCode.UNKNOWN, text)
 
 

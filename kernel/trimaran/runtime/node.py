@@ -204,7 +204,8 @@ class Node(Failures):
         return not problem, problem
 
     def _write_problem(self) -> str:
-        return self.progress.problem or self.policies.problem
+        gate = self.member.gate
+        return self.progress.problem or self.policies.problem or (gate.reason if gate.is_refusing else "")
 
     def condition(self) -> Condition:
         member = self.member

@@ -78,6 +78,7 @@ from trimaran.api.errors import UserEmpty as UserEmpty
 from trimaran.api.errors import UserNotFound as UserNotFound
 from trimaran.api.errors import ValueProvided as ValueProvided
 from trimaran.api.errors import WatchCanceled as WatchCanceled
+from trimaran.api.errors import WritesPaused as WritesPaused
 from trimaran.api.errors import WrongDowngradeVersionFormat as WrongDowngradeVersionFormat
 from trimaran_client.leasing import LeaseLost as LeaseLost
 from trimaran_client.remote.failures import ConnectionLost as ConnectionLost

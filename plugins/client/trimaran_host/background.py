@@ -26,6 +26,7 @@ import trimaran
 from trimaran.failures import StartupError, failures_of
 from trimaran.hooks.loader import Plugins
 from trimaran.node import ConfigError, NodeConfig
+from trimaran_backup.launcher import Launcher
 from trimaran_client.file_locks import LockFile
 from trimaran_host.closed_store import guest_settings
 from trimaran_host.ports import record_ports
@@ -164,13 +165,15 @@ class _Host:
             self._guest_lock = await wait_for_lock(run, run.guest_lock)  # until the process exits
         elif series(terms.version) < series(trimaran.__version__):  # this release was installed under a running program
             resolved = resolved._replace(config=replace(resolved.config, keeps_version=True))
-        async with run_node(None, log, lambda: resolved) as node:
-            self._until_stop = trio.CancelScope()
+        serving = trio.CancelScope()
+        launcher = Launcher(serving.cancel, swaps=True, is_handing_over=lambda: bool(run.observe_locks().clients))
+        async with run_node(None, log, lambda: resolved, launcher) as node:
+            self._until_stop = serving
             gc.freeze()
             write_failure(self.lock, "")
             with suppress(OSError):  # then all of them count
                 run.waive(terms, not_protecting(node, resolved.config))
-            async with sharing(node, run, self.lock, is_programs_own=True):
+            async with sharing(node, run, self.lock, is_programs_own=True, on_departure=lambda: launcher.upload_now()):
                 _LOG.info("ready version=%s", trimaran.__version__)
                 _report(None)
                 self._ready.set()

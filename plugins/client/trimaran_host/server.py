@@ -64,7 +64,9 @@ async def _share_until(node: Node, run: RunDirectory, terms: Terms, started: tri
                 with patience(run.host_lock):
                     await server.next_step(Role.SERVER)
                 lock = stack.enter_context(server.take_lock())
-                await stack.enter_async_context(sharing(node, run, lock, is_programs_own=False))
+                await stack.enter_async_context(
+                    sharing(node, run, lock, is_programs_own=False, on_departure=lambda: None)
+                )
                 started.set()
                 await _until_removed(lock, stopping)
     except* (OSError, StartupError) as group:

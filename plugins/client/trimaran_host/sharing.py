@@ -36,7 +36,9 @@ _PATIENCE_S: Final = 2.0
 
 
 @asynccontextmanager
-async def sharing(node: Node, run: RunDirectory, lock: LockFile, *, is_programs_own: bool) -> AsyncIterator[None]:
+async def sharing(
+    node: Node, run: RunDirectory, lock: LockFile, *, is_programs_own: bool, on_departure: Callable[[], None]
+) -> AsyncIterator[None]:
     """`lock` is the locked `host.lock`. Entering raises OSError, or a StartupError.
 
     If the node `is_programs_own`, it listens at once, and callers without credentials count as its embedding program.
@@ -59,6 +61,8 @@ async def sharing(node: Node, run: RunDirectory, lock: LockFile, *, is_programs_
                 nursery.start_soon(frontend.serve)
             nursery.start_soon(_repeat, node, partial(_listen_on_request, run, lock, listen))
             nursery.start_soon(_repeat, node, partial(_sweep, node, run, lock))
+            if "tasks.backup" in node.config.plugin_options:
+                nursery.start_soon(_repeat, node, partial(_notice_departures, run, set(), on_departure))
             if is_programs_own:
                 nursery.start_soon(_repeat, node, Counters(node, run, lock).serve)
             yield
@@ -106,6 +110,15 @@ async def _listen_on_request(run: RunDirectory, lock: LockFile, listen: Callable
 
     if await trio.to_thread.run_sync(take_request, abandon_on_cancel=True):  # on a thread, because the disk may hang
         listen()
+
+
+async def _notice_departures(run: RunDirectory, known: set[Path], on_departure: Callable[[], None]) -> None:
+    """A container's host dies with its main process, so a client that leaves may be the last warning."""
+    present = set(await trio.to_thread.run_sync(run.client_files, abandon_on_cancel=True))
+    if known - present:
+        on_departure()
+    known.intersection_update(present)
+    known.update(present)
 
 
 async def _sweep(node: Node, run: RunDirectory, lock: LockFile) -> None:

@@ -12,7 +12,6 @@ from typing import Final
 
 import trio
 
-from trimaran.disk.datadir import is_used
 from trimaran.hooks.loader import Plugins
 from trimaran.node import check_plugins
 from trimaran_host.ports import check_new_ports
@@ -23,7 +22,7 @@ from trimaran_host.shared.run_directory import RunDirectory
 from trimaran_host.shared.terms import Terms
 from trimaran_host.sharing import POLL_S
 from trimaran_host.starting.logs import node_logger
-from trimaran_host.starting.sequence import prepare_backup
+from trimaran_host.starting.sequence import backup_start
 from trimaran_settings.keywords import Resolved
 from trimaran_settings.preflight import are_required
 from trimaran_settings.protections import AUDIT_LOG, named
@@ -50,8 +49,8 @@ async def _check(run: RunDirectory, running: Terms, own: Terms, resolved: Resolv
     check_options(config, plugins)
     installed = [each for each in config.observers if isinstance(each, str)]
     await check_plugins(replace(config, observers=installed), plugins, log)
-    if is_used(config.data_dir) or config.order != "raft":  # so that nothing is restored yet
-        await prepare_backup(config, plugins, log)
+    if backup := backup_start(config, plugins, log):
+        await backup.check()
     if os.path.isabs(audit := config.plugin_options.get("observer.audit", {}).get("file", "")):
         os.close(os.open(audit, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_NONBLOCK, 0o600))
     check_new_ports(run, config, running)

@@ -16,7 +16,7 @@ from trimaran_backup.destination import listing
 from trimaran_backup.errors import ArchiveError, MixedHistoriesError
 from trimaran_backup.inspection import Inspector
 from trimaran_backup.names import ArchiveFile
-from trimaran_backup.recovery import RestoredPoint, restore_archive
+from trimaran_backup.recovery import RestoredPoint, restore_by_hand
 from trimaran_backup.urls import open_destination
 from trimaran_cli.ctl.grammar import CtlGroup
 from trimaran_cli.ctl.progress import counting
@@ -125,9 +125,9 @@ def _verified(found: list[Catalog], keys: Keyring | None) -> tuple[list[Catalog]
 
 
 def restore_point(url: str, target: Target, config: NodeConfig, keys: Keyring | None, bump: int) -> RestoredPoint:
-    """`restore_archive`, with a progress bar and a warning about its problems."""
+    """`restore_by_hand`, with a progress bar and a warning about its problems."""
     with counting("replaying files") as progress:
-        result = restore_archive(url, target, config, keys, bump, progress)
+        result = restore_by_hand(url, target, config, keys, bump, progress)
     if result.problems:
         click.echo("\n  ".join(["Warning: the point was restored without some files:", *result.problems]), err=True)
     return result

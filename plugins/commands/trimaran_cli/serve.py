@@ -18,6 +18,7 @@ from trimaran.failures import StartupError, failures_of
 from trimaran.hooks.loader import PluginError, Plugins
 from trimaran.hooks.log import Logger
 from trimaran.node import DEFAULT_CLIENT_URL, ConfigError, Node, NodeConfig, NodeRemovedError
+from trimaran_backup.launcher import Launcher as BackupLauncher
 from trimaran_cli.memory import keep_freed_memory
 from trimaran_cli.settings import SettingsCommand, doubtful, not_followed, refuse_variables, serve_flags, with_places
 from trimaran_cli.supervisor import Supervisor
@@ -96,7 +97,7 @@ async def _serve(config: NodeConfig, discovery: Discovery, log: Logger, flags: M
     launcher = click.get_current_context().find_object(Launcher)
     supervisor = Supervisor(os.environ, log)
     with trio.open_signal_receiver(signal.SIGINT, signal.SIGTERM) as signals:
-        started, stopping = False, trio.Event()
+        started, is_outdated, stopping = False, False, trio.Event()
         starting = trio.CancelScope()
 
         async def hear() -> None:
@@ -109,11 +110,19 @@ async def _serve(config: NodeConfig, discovery: Discovery, log: Logger, flags: M
             if not started:
                 starting.cancel()
 
+        def outdated() -> None:
+            nonlocal is_outdated
+            is_outdated = True
+            stopping.set()
+
         async with trio.open_nursery() as nursery:
             nursery.start_soon(hear)
             nursery.start_soon(supervisor.pat)
             with starting:
-                async with start_node(config, discovery, Plugins(), log) as node, sharing_as_server(node, flags):
+                async with (
+                    start_node(config, discovery, Plugins(), log, BackupLauncher(outdated)) as node,
+                    sharing_as_server(node, flags),
+                ):
                     started = True
                     gc.freeze()  # a million loaded keys are a million objects that no collection needs to scan
                     urls = [url for frontend in node.frontends for url in frontend.urls]
@@ -129,6 +138,8 @@ async def _serve(config: NodeConfig, discovery: Discovery, log: Logger, flags: M
                     await drain_all(node.frontends)
             nursery.cancel_scope.cancel()
         log.info("stopped")
+    if is_outdated:
+        raise click.ClickException("the backup has newer data than this standby: start it again to restore that")
 
 
 def _kept(node: Node) -> str:

@@ -111,7 +111,7 @@ def status(file: Path | S3Url, write_out: str, encryption_key_file: Path | None)
 @click.option(
     "--if-needed",
     is_flag=True,
-    help="Do what `serve --backup-restore` does: nothing if the directory has a store, or the backup does not exist.",
+    help="Restore the current history, unless the directory has a store, or the backup does not exist.",
 )
 def restore(
     file: str,

@@ -446,7 +446,10 @@ class NodeSettings(_PythonOnly, total=False):
     ]
     backup_restore: Annotated[
         Boolean,
-        Help("If the data directory is empty, restore the backup first. Only for a single member.", False),
+        Help(
+            "If the data directory is empty or behind, restore the backup first, and wait for its owner. Only for a single member.",
+            False,
+        ),
         Option(BACKUP, "restore"),
     ]
     warning_apply_duration: Annotated[

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from enum import IntEnum
+from math import inf
 from struct import Struct
 from typing import Final, NamedTuple
 
@@ -19,9 +20,11 @@ READ_PATH: Final = "/trimaran.Journal/Read"
 SNAPSHOT_PATH: Final = "/trimaran.Journal/Snapshot"
 #: Takes a Query. Responds with a BoolValue: whether this is the only member, with a log of its own.
 IS_ALONE_PATH: Final = "/trimaran.Journal/IsAlone"
+#: Takes a Query. Responds with a Witness.
+WITNESS_PATH: Final = "/trimaran.Journal/Witness"
 
 _ENTRY: Final = Struct(">QBI")  # term, kind, bytes of the payload
-_QUERY: Final = Struct(">QQQIQd?")
+_QUERY: Final = Struct(">QQQIQd?d")
 _REPORT: Final = Struct(">QQQIQQB")
 REPORT_BYTES: Final = _REPORT.size
 
@@ -52,7 +55,7 @@ class Link(IntEnum):
 
 
 class Query(NamedTuple):
-    """A read waits for `wait_s`, unless many entries have accumulated.
+    """A read waits for `wait_s`, unless many entries have accumulated, but only for `linger_s` after a new revision.
 
     With `is_local` it needs no quorum: it returns what this member has applied, and the member's own point may be outdated.
     """
@@ -60,15 +63,16 @@ class Query(NamedTuple):
     after: Point
     wait_s: float = 0.0
     is_local: bool = False
+    linger_s: float = inf
 
     def encode(self) -> bytes:
-        return _QUERY.pack(*self.after, self.wait_s, self.is_local)
+        return _QUERY.pack(*self.after, self.wait_s, self.is_local, self.linger_s)
 
     @staticmethod
     def decode(data: bytes) -> Query:
         """Raises struct.error."""
-        *point, wait_s, is_local = _QUERY.unpack(data)
-        return Query(Point(*point), wait_s, is_local)
+        *point, wait_s, is_local, linger_s = _QUERY.unpack(data)
+        return Query(Point(*point), wait_s, is_local, linger_s)
 
 
 class Report(NamedTuple):
@@ -85,6 +89,23 @@ class Report(NamedTuple):
     def decode(data: bytes) -> Report:
         *point, cluster_id, link = _REPORT.unpack_from(data)
         return Report(Point(*point), cluster_id, Link(link))
+
+
+class Witness(NamedTuple):
+    """What shows that an archive is this cluster's. It `knows_point` if its log or its record of times has the query's point."""
+
+    knows_point: bool
+    has_random_id: bool
+    incarnations: list[int]
+
+    def encode(self) -> bytes:
+        return bytes([self.knows_point, self.has_random_id]) + b"".join(each.to_bytes(8) for each in self.incarnations)
+
+    @staticmethod
+    def decode(data: bytes) -> Witness:
+        return Witness(
+            bool(data[0]), bool(data[1]), [int.from_bytes(data[at : at + 8]) for at in range(2, len(data), 8)]
+        )
 
 
 def encode_entries(entries: Iterable[Entry]) -> bytes:

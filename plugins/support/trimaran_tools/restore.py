@@ -99,9 +99,14 @@ async def restore_snapshot(
 
 
 async def restore_state(
-    source: StateSource, config: NodeConfig, bump_revision: int = 0, plugins: Plugins | None = None
+    source: StateSource,
+    config: NodeConfig,
+    bump_revision: int = 0,
+    plugins: Plugins | None = None,
+    *,
+    cluster_id: int = 0,
 ) -> Restored:
-    """`restore_snapshot` for any source."""
+    """`restore_snapshot` for any source. `cluster_id` replaces the one that follows from the state."""
     target = config.data_dir
     check_target(target)
     await checked_initial_cluster(config)
@@ -110,7 +115,9 @@ async def restore_state(
         with NewDirectory(target, "restore", config.wal_dir) as new:
             made = new.folder / "data"
             with source.open(new.folder) as read:
-                restored = await _fill(read, replace(config, data_dir=made), plugins or Plugins(), bump_revision)
+                restored = await _fill(
+                    read, replace(config, data_dir=made), plugins or Plugins(), bump_revision, cluster_id
+                )
             new.put_in_place(made)
     except (OSError, DumpError, BoltError) as error:
         raise RestoreError(f"cannot restore {source.name} into {target}: {error}") from error
@@ -140,7 +147,7 @@ def run_restore(
     )
 
 
-async def _fill(read: ReadState, config: NodeConfig, plugins: Plugins, bump: int) -> Restored:
+async def _fill(read: ReadState, config: NodeConfig, plugins: Plugins, bump: int, cluster_id: int = 0) -> Restored:
     stores = open_stores(config, plugins)
     try:
         if stores.data_dir is None:
@@ -152,7 +159,7 @@ async def _fill(read: ReadState, config: NodeConfig, plugins: Plugins, bump: int
             raise RestoreError(
                 f"the store already has data ({stores.summary}): choose another location in the plugin's options"
             )
-        restored = _install(stores, read, config, bump)
+        restored = _install(stores, read, config, bump, cluster_id)
         # With the identity file, startup detects if this data is gone, or if the storage options point elsewhere.
         write_identity(config.data_dir, Identity(restored.member_id, restored.cluster_id), restored=True)
         return restored
@@ -161,7 +168,7 @@ async def _fill(read: ReadState, config: NodeConfig, plugins: Plugins, bump: int
             await stores.close()
 
 
-def _install(stores: Stores, read: ReadState, config: NodeConfig, bump: int) -> Restored:
+def _install(stores: Stores, read: ReadState, config: NodeConfig, bump: int, cluster_id: int) -> Restored:
     urls: dict[str, Sequence[str]] = {name: tuple(urls) for name, urls in config.initial_peer_urls().items()}
     initial = membership.initial_members(urls, config.initial_cluster_token)
     write_peers(
@@ -175,7 +182,7 @@ def _install(stores: Stores, read: ReadState, config: NodeConfig, bump: int) -> 
     # The log first: a log without its state is rejected, but not every store detects a state without its log.
     stores.log.reset(RESTORED_INDEX, _ENTRY_TERM, HardState(RESTORED_TERM, 0, RESTORED_INDEX))
     stores.state.install(_buckets(pairs, initial), counted)
-    cluster = digest.cluster_id(member.id for member in initial)
+    cluster = cluster_id or digest.cluster_id(member.id for member in initial)
     store_cluster_id(stores.state, cluster)
     own_id = next(member.id for member in initial if member.name == config.name)
     return Restored(max(counted.last, compacted_at(pairs)), counted.count, cluster, own_id)

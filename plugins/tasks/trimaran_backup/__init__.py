@@ -1,10 +1,13 @@
 """The task `backup`: archives full snapshots and the log entries between them. See docs/backup.md.
 
-archiver.py is the task, with changes.py and reviews.py as its two halves; a review adds snapshots (snapshots.py) and
-deletes files (expiry.py). names.py, files.py and ages.py define the archive's format, and destination.py where it is kept.
-catalog.py decides what can be restored, inspection.py reads the files, and replay.py and recovery.py carry out a restore.
-starting.py and staging.py do that automatically, for a member whose directory is empty; latest.py chooses its history,
-origins.py records it, and superseded.py deletes the earlier ones in time.
+archiver.py is the task. changes.py uploads, at the pace of pacing.py; reviews.py adds snapshots (snapshots.py) and deletes
+files (expiry.py); keeper.py writes the heartbeat. names.py, files.py, ages.py and about.py define a folder's format, and
+destination.py where it is kept. catalog.py decides what can be restored, inspection.py reads the files, and replay.py and
+recovery.py carry out a restore.
+
+ownership.py decides which store is current, from the archive's claims.py and a directory's tenure.py. starting.py restores
+that store's history (latest.py) into an empty directory (staging.py) or an outdated one (returning.py, swapping.py, guard.py),
+and standby.py waits for its owner. origins.py records each restore, and superseded.py deletes the earlier folders in time.
 """
 
 from __future__ import annotations

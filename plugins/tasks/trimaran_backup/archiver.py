@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -14,24 +15,36 @@ from trimaran.client import Client
 from trimaran.failures import failures_of
 from trimaran.hooks.storage import StorageError
 from trimaran.hooks.tasks import Family, TaskOptions, counter, gauge
+from trimaran_backup import keeper
 from trimaran_backup.changes import Changes
 from trimaran_backup.errors import ArchiveError
+from trimaran_backup.launcher import Launcher
 from trimaran_backup.options import BackupOptions
+from trimaran_backup.ownership import Ownership
 from trimaran_backup.reviews import Reviews, record_ages
-from trimaran_backup.run import Environment, Memory, Run
+from trimaran_backup.run import Environment, Memory, Position, Run
+from trimaran_backup.tenure import Tenure
 from trimaran_encrypted import Keyring
 from trimaran_support.journal import Point
 
 #: How long the end of a run waits for its last upload, and how long `at_stop` may take (hooks/tasks.py).
 FLUSH_S = 2.0
 STOP_S = 10.0
+_STANDBY_POLL_S: Final = 0.05
 _NO_POINT: Final = Point(0, 0, 0, 0)
 
 
 class Archiver:
     """Raises ArchiveError for an invalid URL, and StorageError for an invalid key file."""
 
-    def __init__(self, given: TaskOptions, environment: Environment | None = None) -> None:
+    def __init__(
+        self,
+        given: TaskOptions,
+        environment: Environment | None = None,
+        *,
+        ownership: Ownership | None = None,
+        launcher: Launcher | None = None,
+    ) -> None:
         self._options: BackupOptions = given.options
         self._log = given.log
         self._environment = environment or Environment()
@@ -39,6 +52,10 @@ class Archiver:
         self._keys = Keyring(Path(self._options.key_file), given.log) if self._options.key_file else None
         store = {name.replace("-", "_"): value for name, value in given.wrappers.get("encrypted", {}).items()}
         self._store_key_file = Path(store["key_file"]).absolute() if "key_file" in store else None
+        # Without a data directory's tenure, it finds its folder by its log and its members.
+        tenure = Tenure(self._environment.new_timeline_id())
+        self._ownership = ownership or Ownership(self._destination, tenure, lambda _: None, given.log)
+        self._launcher = launcher or Launcher()
         self._memory = Memory()
         self._run: Run | None = None
 
@@ -48,21 +65,28 @@ class Archiver:
         return self._keys
 
     def _new_run(self, client: Client) -> Run:
-        return Run(client, self._environment, self._destination, self._options, self._keyring, self._log, self._memory)
+        archive = self._environment, self._destination, self._options, self._keyring
+        return Run(client, *archive, self._log, self._memory, self._ownership, self._launcher)
 
     async def __call__(self, client: Client) -> None:
+        while not self._ownership.may_upload:  # noqa: ASYNC110  # another thread ends a standby
+            await trio.sleep(_STANDBY_POLL_S)
         run = self._run = self._new_run(client)
         changes, is_denied = Changes(run), False
+        self._launcher.upload_now = changes.upload_now
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(changes.repeat)
                 nursery.start_soon(Reviews(run).repeat)
+                nursery.start_soon(keeper.beat, run)
+                nursery.start_soon(keeper.watch, run)
         except* ApiError as failed:
             self._memory.failures += 1
             is_denied = failed.subgroup(PermissionDenied) is not None
             raise failures_of(failed)[0] from None
         finally:
             self._run = None
+            run.heads.end()
             self._memory.complete_id = run.position.timeline_id if run.position and run.is_complete else ""
             if not is_denied:  # if the quorum is lost, no other member takes over
                 with self._last_attempt(FLUSH_S):
@@ -70,9 +94,11 @@ class Archiver:
 
     async def at_stop(self, client: Client, is_leader: bool) -> None:
         """Every member archives the writes that it has acknowledged. Only the leader begins a timeline or a snapshot."""
+        if not self._ownership.may_upload:
+            return
         run = self._new_run(client)
         changes = Changes(run)
-        ends_at, needs_review = trio.current_time() + STOP_S, False
+        ends_at, needs_review, position = trio.current_time() + STOP_S, False, None
         with self._last_attempt(STOP_S):
             position = await changes.flush()
             if is_leader:
@@ -81,11 +107,22 @@ class Archiver:
                     await Reviews(run).complete(position)
                 await record_ages(run, position.folder)
                 needs_review = not self._memory.is_reviewed
-        if needs_review:  # a short-lived program never has time for one, and no other member makes up for it
+                await self._close(run, position)
+        if (
+            position and needs_review
+        ):  # a short-lived program never has time for one, and no other member makes up for it
             left_s = max(0, round(ends_at - trio.current_time(), 1))
             with self._last_attempt(left_s, "backup_not_reviewed", "keep the store open until it has saved a snapshot"):
                 if await run.is_alone():
-                    await Reviews(run).make_up(run.position or await changes.resume())
+                    await Reviews(run).make_up(position)
+
+    async def _close(self, run: Run, position: Position) -> None:
+        """A short run may have to claim only now. It cannot wait for a heartbeat, so the date of the last one counts."""
+        if await run.is_alone():
+            if not run.ownership.is_current:
+                await keeper.settle(run, position.tip.second)
+            if run.ownership.is_current and not await run.in_thread(self._launcher.is_handing_over):
+                await run.in_thread(partial(run.ownership.close, position.folder))
 
     @contextmanager
     def _last_attempt(

@@ -14,19 +14,22 @@ import trio
 from google.protobuf.wrappers_pb2 import BytesValue
 
 from trimaran.hooks.storage import StorageError
-from trimaran_backup.catalog import Catalog, timelines
+from trimaran_backup.about import read_about
+from trimaran_backup.catalog import Catalog
+from trimaran_backup.claims import Root
 from trimaran_backup.clocks import second_of
-from trimaran_backup.destination import Destination, listing
+from trimaran_backup.destination import Destination
 from trimaran_backup.errors import ArchiveError, ForbiddenError
-from trimaran_backup.files import LINK_BYTES, read_head, write_file, write_head
+from trimaran_backup.files import LINK_BYTES, read_head, write_file
+from trimaran_backup.keeper import settle
 from trimaran_backup.names import ArchiveFile, FileKind, Timeline
-from trimaran_backup.origins import restores
+from trimaran_backup.pacing import Budget
 from trimaran_backup.run import Failures, Position, Run, request
 from trimaran_support.journal import READ_PATH, REPORT_BYTES, Link, Point, Query, Report, decode_entries
 from trimaran_tools import CLOCK_TOLERANCE_S
 
 #: The rest of the interval is for the upload.
-_WAIT_SHARE: Final = 0.8
+_WAIT_SHARE: Final = 0.75
 _RETRY_MAX_S: Final = 5.0
 #: No log has this point, so a read after it returns only the member's own.
 _NOWHERE: Final = Point(2**63, 0, 0, 0)
@@ -42,6 +45,12 @@ class Changes:
         self._read_at = trio.current_time()
         #: The last file of changes that was written. The head may have failed after it.
         self._written: ArchiveFile | None = None
+        self._budget = Budget(run.options.interval_s, trio.current_time())
+        self._waiting = trio.CancelScope()
+
+    def upload_now(self) -> None:
+        """End the present or the next wait for changes."""
+        self._waiting.cancel()
 
     async def repeat(self) -> None:
         """Until cancelled."""
@@ -51,8 +60,10 @@ class Changes:
                 position = await self.resume()
                 while True:
                     self._failures.succeeded()
-                    due = self._read_at + _WAIT_SHARE * run.options.interval_s
+                    due, before = self._read_at + _WAIT_SHARE * run.options.interval_s, position.tip.revision
                     position = await self._step(position, due - trio.current_time())
+                    if position.tip.revision != before:
+                        self._budget.spend(trio.current_time())
             except (ArchiveError, StorageError) as error:
                 self._failures.failed(error)
                 await trio.sleep(min(run.options.interval_s, _RETRY_MAX_S))
@@ -75,7 +86,7 @@ class Changes:
                 return None
             if entries:
                 position = position._replace(tip=report.reached)
-                await self._run.in_thread(partial(self._write, position, after, entries))
+                await self._run.in_thread(partial(self._write, position, after, entries, self._beat()))
             if position.tip.index >= own.reached.index:  # other members may still be adding entries
                 break
         return position
@@ -84,18 +95,31 @@ class Changes:
         data = BytesValue.FromString(await self._run.client.backend.call(READ_PATH, request(query))).value
         return Report.decode(data), data[REPORT_BYTES:]
 
-    async def _names(self) -> dict[str, str]:
-        return await self._run.in_thread(partial(listing, self._run.destination))
-
     async def _find(self, own: Report) -> Position | None:
         """Where the newest timeline of this cluster ends. Like a directory that is not shared, another user's is skipped."""
-        for timeline in reversed(timelines(await self._names())):
-            if timeline.cluster_id == own.cluster_id:
-                folder = self._run.destination.folder(str(timeline))
-                with suppress(ForbiddenError):
-                    tip = await self._run.in_thread(partial(self._tip, folder, timeline.id))
+        run, ownership = self._run, self._run.ownership
+        root = await run.in_thread(ownership.look)
+        found = [each for each in reversed(root.folders.values()) if each.cluster_id == own.cluster_id]
+        if ownership.gate is not None:  # a copy of this directory may have begun a newer one
+            found.sort(key=lambda each: each.id != ownership.tenure.timeline_id)
+        for timeline in found:
+            folder = run.destination.folder(str(timeline))
+            with suppress(ForbiddenError):
+                tip = await run.in_thread(partial(self._tip, folder, timeline.id))
+                if timeline.id == ownership.tenure.timeline_id or await self._is_own(root, timeline, tip):
+                    await run.in_thread(partial(ownership.adopt, timeline.id))
+                    run.has_folder.set()
                     return Position(folder, timeline.id, tip or own.reached)
         return None
+
+    async def _is_own(self, root: Root, timeline: Timeline, tip: Point | None) -> bool:
+        """An equal cluster ID proves nothing, because all stores with the default settings have the same."""
+        run = self._run
+        about = await run.in_thread(partial(read_about, run.destination.folder(str(timeline))))
+        witness = await run.witness(tip or _NOWHERE)
+        if about and about.incarnations and witness.incarnations:
+            return not set(about.incarnations).isdisjoint(witness.incarnations)
+        return witness.knows_point or timeline.cluster_id in root.restores or witness.has_random_id
 
     def _tip(self, folder: Destination, timeline_id: str) -> Point | None:
         """Blocks. A listing may take minutes, so it is only made without a head. An outdated head causes an overlap."""
@@ -108,13 +132,16 @@ class Changes:
         return max(ends or [file.end for file in files], default=None)
 
     async def _new_timeline(self, own: Report) -> Position:
-        run, names = self._run, await self._names()
-        existing = timelines(names)
+        run, ownership = self._run, self._run.ownership
+        root = await run.in_thread(ownership.look)
+        existing = list(root.folders.values())
         if run.memory.begun is None:
+            if ownership.tenure.timeline_id in root.folders:
+                await run.in_thread(partial(ownership.leave_folder, root, run.environment.new_timeline_id()))
             number = existing[-1].number + 1 if existing else 1
-            run.memory.begun = Timeline(number, own.cluster_id, run.environment.new_timeline_id())
-            is_first = all(each.cluster_id != own.cluster_id for each in existing)
-            if existing and not (is_first and own.cluster_id in restores(names)):  # superseded.py deletes those
+            run.memory.begun = Timeline(number, own.cluster_id, ownership.tenure.timeline_id)
+            source = ownership.tenure.source
+            if existing and not (source and source.note):  # superseded.py deletes those
                 run.log.warning(
                     "backup_new_history",
                     folder=f"{run.destination}{run.memory.begun}",
@@ -123,16 +150,34 @@ class Changes:
                 )
         timeline = run.memory.begun
         folder = run.destination.folder(str(timeline))
+        await settle(run)  # first, because a folder without a note would count as an older release's
         await run.in_thread(folder.make)
+        run.has_folder.set()
         run.oldest = run.newest = None
         run.is_complete = False
         return Position(folder, timeline.id, own.reached)
 
+    async def _wait_for_changes(self, after: Point, wait_s: float) -> tuple[Report, bytes]:
+        """After `upload_now`, it returns immediately only if there is a new revision."""
+        ends_at = trio.current_time() + wait_s
+        while (now := trio.current_time()) < ends_at:
+            try:
+                with self._waiting:
+                    return await self._read(Query(after, ends_at - now, linger_s=self._budget.linger_s(now)))
+            finally:
+                self._waiting = trio.CancelScope()
+            if (found := await self._read(Query(after)))[0].reached.revision > after.revision:
+                return found
+        return await self._read(Query(after))
+
     async def _step(self, position: Position, wait_s: float) -> Position:
         run, after = self._run, position.tip
-        report, entries = await self._read(Query(after, wait_s))
+        report, entries = await self._wait_for_changes(after, wait_s)
         self._read_at = trio.current_time()
         if report.link is Link.DIVERGES or position.timeline_id in run.memory.abandoned:
+            is_behind = report.link is Link.DIVERGES and run.ownership.gate is not None and await run.is_alone()
+            if is_behind:  # the folder has writes that this directory lacks
+                await run.in_thread(run.ownership.step_down)
             report, entries = report._replace(link=Link.DIVERGES), b""
             position = await self._new_timeline(report)
         key_id = await self._upload(position, report.reached, entries)
@@ -155,7 +200,10 @@ class Changes:
     async def _upload(self, position: Position, reached: Point, entries: bytes) -> str:
         run = self._run
         try:
-            key_id = await run.in_thread(partial(self._write, position._replace(tip=reached), position.tip, entries))
+            key_id = await run.in_thread(
+                partial(self._write, position._replace(tip=reached), position.tip, entries, self._beat())
+            )
+            run.head_at = self._read_at
         except ArchiveError:
             if run.position is None and run.memory.begun is None:  # it may be full, and have expired files
                 run.position = position
@@ -164,7 +212,10 @@ class Changes:
         run.memory.begun = None
         return key_id
 
-    def _write(self, position: Position, after: Point, entries: bytes) -> str:
+    def _beat(self) -> int:
+        return self._run.environment.new_beat()
+
+    def _write(self, position: Position, after: Point, entries: bytes, beat: int) -> str:
         """Blocks. Returns the ID of the active key."""
         folder, timeline_id, tip = position
         key = self._run.active_key()
@@ -175,7 +226,7 @@ class Changes:
             file = ArchiveFile(FileKind.CHANGES, after.index + 1, tip, timeline_id, key_id)
             write_file(folder, file, after.fingerprint.to_bytes(LINK_BYTES) + entries, key)
             self._written = file
-        write_head(folder, ArchiveFile(FileKind.HEAD, tip.index, tip, timeline_id))
+        self._run.heads.write(position, beat)
         return key_id
 
     def _contradicts_head(self, head: Point, tip: Point, entries: bytes) -> bool:

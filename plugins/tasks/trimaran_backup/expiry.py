@@ -34,7 +34,7 @@ async def expire(run: Run, catalog: Catalog) -> bool:
     """Whether the catalog is outdated now. Raises ArchiveError, StorageError, ApiError."""
     now, has_found_damage = trio.current_time(), False
     for base in reversed(catalog.snapshots):
-        is_old = run.memory.ages.age_s(base, now) >= run.options.retention_s + _MARGIN_S
+        is_old = run.memory.ages.age_s(base, now) >= run.retention_s + _MARGIN_S
         if not is_old and not await _is_old_by_date(run, catalog, base):
             continue
         expired = await run.in_thread(partial(catalog.replaced_by, base))
@@ -51,7 +51,7 @@ async def expire(run: Run, catalog: Catalog) -> bool:
 
 
 async def _is_old_by_date(run: Run, catalog: Catalog, base: ArchiveFile) -> bool:
-    retention_s, tip = run.options.retention_s, catalog.tip or base.end
+    retention_s, tip = run.retention_s, catalog.tip or base.end
 
     def is_old() -> bool:
         points = sorted(file.end for file in catalog.files if file.end >= base.end)

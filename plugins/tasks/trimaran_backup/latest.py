@@ -1,20 +1,21 @@
 """Chooses the history for an automatic restore. Everything here blocks, and raises ArchiveError.
 
-That is the newest one, unless it is an unchanged copy of a state that another has continued, as after a one-off container.
-Each automatic restore records its origin, so this needs no clock, and never undoes a restore that was made by hand.
+That is the last one claimed (claims.py). Releases before 0.7 made no claims, so one of their folders counts if it is newer,
+unless it is an unchanged copy of a state that another has continued, as after a one-off container.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import NamedTuple
 
-from trimaran_backup.catalog import Catalog, timelines
+from trimaran_backup.catalog import Catalog
+from trimaran_backup.claims import Root
 from trimaran_backup.destination import Destination, listing
 from trimaran_backup.errors import ArchiveError
-from trimaran_backup.files import read_head, write_note
-from trimaran_backup.names import AGES, HEAD, ArchiveFile
-from trimaran_backup.origins import Origin, Restore, restores
+from trimaran_backup.files import read_head
+from trimaran_backup.names import AGES, HEAD, ArchiveFile, Timeline
+from trimaran_backup.origins import Origin, Restore, contained_revisions
 from trimaran_support.journal import Point
 
 #: A timeline that has had no snapshot for longer than this was failing, not starting.
@@ -26,48 +27,83 @@ class History(NamedTuple):
     #: Empty if the URL names the timeline's own folder.
     timeline_id: str = ""
     origin: Origin | None = None
-    #: The Unix time at which the chosen history ends.
-    second: int = 0
+    #: For the chosen history: where it ends, and up to which revision it has each of the others.
+    tip: Point = Point(0, 0, 0, 0)
+    contained: Mapping[str, int] = {}
+
+    def contains(self, timeline_id: str, revision: int) -> bool:
+        return self.contained.get(timeline_id, 0) >= revision
+
+    def restore_note(self, cluster_id: int, revision: int) -> str:
+        """All copies of one state get the same origin, even copies of copies."""
+        writer = self.origin.timeline_id if self.origin and self.origin.revision == revision else self.timeline_id
+        return writer and str(Restore(cluster_id, Origin(writer, revision), self.tip.second))
 
 
-def latest_history(destination: Destination, warn: Callable[[str], None]) -> History | None:
-    """None if nothing was archived.
+def latest_history(
+    destination: Destination, root: Root, warn: Callable[[str], None], own_id: str = ""
+) -> History | None:
+    """None if nothing was archived. The folder with `own_id` is left out.
 
     A member that is killed just after its start leaves a timeline without a snapshot. That is skipped: like the writes
     after the last upload, its writes could never be restored.
     """
-    histories, found, revision, skipped = _histories(destination), None, 1, []
+    histories = [History(destination)] if any(map(ArchiveFile.parse, root.names)) else []
+    histories += [_history(destination, root, each) for each in root.candidates() if each.id != own_id]
+    found, revision, skipped = None, 1, []
     while histories and found is None:
         catalog = Catalog.read((history := histories.pop()).folder)
         if catalog.tip is None or not catalog.has_snapshot:
             if not (catalog.tip and history.origin and catalog.tip.revision == history.origin.revision):
                 skipped.append(catalog)
-        elif _is_latest(history, catalog.tip, histories, warn):
-            found, revision = history._replace(second=catalog.tip.second), catalog.tip.revision
+        elif root.claim_of(history.timeline_id) or _is_latest(history, catalog.tip, histories, warn):
+            found, revision = history._replace(tip=catalog.tip), catalog.tip.revision
     for each in skipped:
         if each.tip.revision != revision if each.tip else HEAD in listing(each.folder):
             problem = f"{each.folder} has the newest writes, but no full snapshot"
             if found is None or not _was_just_begun(each):
                 raise ArchiveError(f"{problem}: to continue without them, move it away")
             warn(f"{problem}, because its member stopped just after its start: they are lost")
-    return found
+    if found is None or (timeline := root.folders.get(found.timeline_id)) is None:
+        return found
+    contained = contained_revisions(list(root.folders.values()), root.restores, timeline, revision)
+    _check_left_behind(destination, root, timeline, contained, warn, own_id)
+    return found._replace(contained={each.id: shared for each, shared in contained.items()})
 
 
-def record_restore(destination: Destination, source: History, revision: int, cluster_id: int) -> None:
-    """All copies of one state get the same origin, even copies of copies."""
-    writer = source.origin.timeline_id if source.origin and source.origin.revision == revision else source.timeline_id
-    if writer:
-        write_note(destination, str(Restore(cluster_id, Origin(writer, revision), source.second)), b"")
+def _history(destination: Destination, root: Root, timeline: Timeline) -> History:
+    record = root.restores.get(timeline.cluster_id)
+    return History(destination.folder(str(timeline)), timeline.id, record and record.origin)
 
 
-def _histories(destination: Destination) -> list[History]:
-    """Oldest first."""
-    names = listing(destination)
-    origins = {each.cluster_id: each.origin for each in restores(names).values()}
-    own = [History(destination)] if any(map(ArchiveFile.parse, names)) else []
-    return own + [
-        History(destination.folder(str(each)), each.id, origins.get(each.cluster_id)) for each in timelines(names)
-    ]
+def _check_left_behind(
+    destination: Destination,
+    root: Root,
+    chosen: Timeline,
+    contained: Mapping[Timeline, int],
+    warn: Callable[[str], None],
+    own_id: str,
+) -> None:
+    """Reports the writes that the chosen folder lacks, of the one before it and of later ones without a claim."""
+    candidates = root.candidates()
+    before = candidates[: candidates.index(chosen)][-1:] if root.claim_of(chosen.id) else []
+    aside = [each for each in root.folders.values() if root.is_aside(each.id) and each > chosen and each.id != own_id]
+    for each in (*before, *aside):
+        history = _history(destination, root, each)
+        shared = contained.get(each) or (history.origin.revision if history.origin and each in aside else 1)
+        if (head := read_head(history.folder)) is None or head.end.revision <= shared:
+            continue
+        if history.origin and each in aside:
+            raise ArchiveError(
+                f"{history.folder} has writes of a store that ran beside the owner of {destination}{chosen}: move it away, "
+                "or restore it by hand to make it current"
+            )
+        if each in contained:
+            warn(
+                f"two stores ran at the same time: the last writes in {history.folder} are not restored, but stay in that folder"
+            )
+        else:
+            warn(f"{history.folder} has writes of another store, which are not restored, but stay in that folder")
 
 
 def _is_latest(newer: History, tip: Point, earlier: list[History], warn: Callable[[str], None]) -> bool:

@@ -12,10 +12,13 @@ from typing import Final, NamedTuple
 
 from trimaran_support.journal import Point
 
-#: A small file that is replaced at every interval. It has the name that a file with the newest point would have.
+#: A small file that is replaced at every interval. It has the name that a file with the newest point would have,
+#: but a random first index, so that each one is a new heartbeat.
 HEAD: Final = "head"
 #: A small file with the ages of the snapshots (ages.py).
 AGES: Final = "ages"
+#: A small file with the folder's retention, and whose it is (about.py).
+ABOUT: Final = "about"
 
 _FOLDER: Final = re.compile(r"(\d{3,9})-([0-9a-f]{1,16})-([0-9a-f]{8})/", re.ASCII)
 _FILE: Final = re.compile(

@@ -7,23 +7,25 @@ from pathlib import Path
 from typing import Annotated, Final
 
 _INTERVAL_MIN_S: Final = 0.1
+RETENTION_S: Final = 7 * 86400.0
 
 
 @dataclass(frozen=True, slots=True)
 class BackupOptions:
     """`url` is a directory or an s3:// prefix. The archive is at most `interval_s` behind, can restore the last
     `retention_s`, and gets a full snapshot every `snapshot_interval_s`. `key_file` defaults to that of an encrypted store.
+    Without `retention_s`, a folder keeps the one that it has recorded; a new one gets a week.
     With `restore`, a lone member whose directory is empty first restores the archive.
     """
 
     url: Annotated[str, Path]
     interval_s: float = 10.0
-    retention_s: float = 7 * 86400.0
+    retention_s: float | None = None
     snapshot_interval_s: float = 86400.0
     key_file: Annotated[str, Path] = ""
     restore: bool = False
 
     def __post_init__(self) -> None:
         for name in ("interval_s", "retention_s", "snapshot_interval_s"):
-            if not _INTERVAL_MIN_S <= getattr(self, name) < float("inf"):
+            if getattr(self, name) is not None and not _INTERVAL_MIN_S <= getattr(self, name) < float("inf"):
                 raise ValueError(f"{name} must be at least {_INTERVAL_MIN_S} seconds, not {getattr(self, name)}")

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Final, NamedTuple
+
+from trimaran_backup.names import Timeline
 
 _NAME: Final = re.compile(r"restored-([0-9a-f]{1,16})-from-([0-9a-f]{8})-r(\d{1,20})-t(\d{1,20})", re.ASCII)
 
@@ -32,3 +34,19 @@ def restores(names: Iterable[str]) -> dict[int, Restore]:
     matches = filter(None, map(_NAME.fullmatch, names))
     found = (Restore(int(each[1], 16), Origin(each[2], int(each[3])), int(each[4])) for each in matches)
     return {each.cluster_id: each for each in found}
+
+
+def contained_revisions(
+    folders: Sequence[Timeline], records: Mapping[int, Restore], own: Timeline, revision: int
+) -> dict[Timeline, int]:
+    """For each ancestor of `own`, and each copy of one: up to which revision `own` at `revision` has the same history."""
+    origins = {each.id: records[each.cluster_id].origin for each in folders if each.cluster_id in records}
+    ancestors, origin = {own.id: revision}, origins.get(own.id)
+    while origin and origin.timeline_id not in ancestors:
+        ancestors[origin.timeline_id] = origin.revision
+        origin = origins.get(origin.timeline_id)
+    copies = {
+        name: each.revision for name, each in origins.items() if each.revision <= ancestors.get(each.timeline_id, 0)
+    }
+    shared = copies | ancestors
+    return {each: shared[each.id] for each in folders if each.id in shared}

@@ -6,9 +6,10 @@ member with this state, and memory for its index.
 
 from __future__ import annotations
 
+import secrets
 import time
 from collections.abc import Iterator
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from typing import NamedTuple
@@ -20,10 +21,14 @@ from trimaran.hooks.storage import StateSnapshot, StateStore, StorageOptions
 from trimaran.mvcc.revision import Revision
 from trimaran.node import NodeConfig
 from trimaran_backup.catalog import only_catalog
+from trimaran_backup.claims import Root
+from trimaran_backup.destination import listing
 from trimaran_backup.errors import ArchiveError
 from trimaran_backup.inspection import Inspector, Progress, no_progress
+from trimaran_backup.latest import latest_history
 from trimaran_backup.ranges import Target as Target
 from trimaran_backup.replay import Rebuilt, rebuilt
+from trimaran_backup.tenure import Source, Tenure, write_tenure
 from trimaran_backup.urls import open_destination
 from trimaran_encrypted import Encryption, Keyring
 from trimaran_support.temporary import temporary_folder
@@ -59,6 +64,7 @@ def restore_archive(
     *,
     plugins: Plugins | None = None,
     refuses_cluster: bool = False,
+    cluster_id: int = 0,
 ) -> RestoredPoint:
     """Like trimaran_tools.restore_snapshot, and also raises ArchiveError."""
     results: list[Rebuilt] = []
@@ -75,8 +81,32 @@ def restore_archive(
             results.append(found)
             yield lambda: _parts(snapshots.enter_context(closing(found.state.snapshot())))
 
-    restored = trio.run(restore_state, StateSource(url, opened), config, bump_revision, plugins)
+    restored = trio.run(
+        partial(restore_state, cluster_id=cluster_id), StateSource(url, opened), config, bump_revision, plugins
+    )
     return RestoredPoint(restored, results[0].point, results[0].problems)
+
+
+def restore_by_hand(
+    url: str, target: Target, config: NodeConfig, keys: Keyring | None, bump_revision: int, progress: Progress
+) -> RestoredPoint:
+    """Like `restore_archive`. The directory records its source, so that it can become the archive's current store."""
+    catalog = only_catalog(open_destination(url), time.time)
+    found = restore_archive(url, target, config, keys, bump_revision, progress)
+    if catalog.tip is not None:
+        timeline_id = catalog.files[0].timeline_id
+        is_rewind = found.restored.revision != catalog.tip.revision or not _is_current(str(catalog.folder), timeline_id)
+        source = Source(timeline_id, catalog.tip.index, found.restored.revision, is_rewind)
+        write_tenure(config.data_dir, Tenure(secrets.token_hex(4), source=source))
+    return found
+
+
+def _is_current(folder_url: str, timeline_id: str) -> bool:
+    with suppress(ArchiveError):  # then a person has chosen
+        archive = open_destination(folder_url.rstrip("/").rpartition("/")[0] + "/")
+        history = latest_history(archive, Root(listing(archive)), lambda _: None)
+        return history is not None and history.timeline_id == timeline_id
+    return False
 
 
 def _parts(snapshot: StateSnapshot) -> tuple[Pairs, Iterator[Revision]]:

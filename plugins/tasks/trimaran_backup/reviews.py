@@ -14,12 +14,14 @@ import trio
 
 from trimaran.api.errors import ApiError
 from trimaran.hooks.storage import StorageError
+from trimaran_backup.about import About, read_about, write_about
 from trimaran_backup.catalog import Catalog, Finding
 from trimaran_backup.destination import Destination
 from trimaran_backup.errors import ArchiveError, MixedHistoriesError
 from trimaran_backup.expiry import expire
 from trimaran_backup.files import read_note, write_note
 from trimaran_backup.names import AGES, ArchiveFile, FileKind
+from trimaran_backup.options import RETENTION_S
 from trimaran_backup.ranges import Target
 from trimaran_backup.run import Failures, Position, Run
 from trimaran_backup.snapshots import save_snapshot
@@ -43,6 +45,7 @@ class Reviews:
         self._tidy_failures = Failures(run, "cleanup")
         self._folder_failures = Failures(run, "expiry of folders")
         self._ages_failures = Failures(run, "ages")
+        self._about_failures = Failures(run, "retention")
         self._snapshot_failures = Failures(run, "snapshot")
         #: After a failure. A snapshot may have filled the destination, which also causes reviews.
         self._no_snapshot_until = trio.current_time()
@@ -162,9 +165,19 @@ class Reviews:
         catalog = await run.in_thread(partial(catalog.with_findings, catalog.findings | run.findings))
         record = await run.in_thread(partial(read_note, position.folder, AGES))
         run.memory.ages.update(catalog.snapshots, record, trio.current_time())
+        await self._update_about(position)
         if not run.review.is_set():  # otherwise the listing is outdated
             self._publish(catalog)
         return catalog
+
+    async def _update_about(self, position: Position) -> None:
+        run = self._run
+        recorded = await run.in_thread(partial(read_about, position.folder))
+        run.retention_s = run.options.retention_s or (recorded.retention_s if recorded else RETENTION_S)
+        about = About(run.retention_s, (await run.witness(position.tip)).incarnations)
+        if about != recorded:
+            with self._about_failures.counted():  # a full destination must still expire its files
+                await run.in_thread(partial(write_about, position.folder, about))
 
     def _check_history(self, catalog: Catalog) -> dict[ArchiveFile, Finding]:
         """Blocks. If a copy of this cluster has written here, its files end inside this cluster's, or the reverse."""

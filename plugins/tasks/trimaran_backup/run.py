@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import secrets
+import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
@@ -18,18 +19,21 @@ from trimaran_backup.ages import Ages
 from trimaran_backup.catalog import Catalog, Finding
 from trimaran_backup.destination import Destination
 from trimaran_backup.errors import ArchiveError
+from trimaran_backup.files import write_head
 from trimaran_backup.inspection import Inspector
-from trimaran_backup.names import ArchiveFile, Timeline
-from trimaran_backup.options import BackupOptions
+from trimaran_backup.launcher import Launcher
+from trimaran_backup.names import ArchiveFile, FileKind, Timeline
+from trimaran_backup.options import RETENTION_S, BackupOptions
+from trimaran_backup.ownership import Ownership
 from trimaran_backup.urls import open_destination
 from trimaran_encrypted import Keyring
 from trimaran_encrypted.cipher import Key
-from trimaran_support.journal import IS_ALONE_PATH, Point, Query
+from trimaran_support.journal import IS_ALONE_PATH, WITNESS_PATH, Point, Query, Witness
 
 T = TypeVar("T")
 
-#: Each half uses one. The others are for abandoned ones, which end at the destination's deadline.
-_THREADS_MAX: Final = 8
+#: Each of the four loops uses one. The others are for abandoned ones, which end at the destination's deadline.
+_THREADS_MAX: Final = 12
 
 
 class Environment:
@@ -47,6 +51,9 @@ class Environment:
 
     def in_background(self, work: Callable[[], None]) -> None:
         trio.lowlevel.start_thread_soon(work, lambda outcome: outcome.unwrap())
+
+    def new_beat(self) -> int:
+        return secrets.randbits(32)
 
     def new_timeline_id(self) -> str:
         return secrets.token_hex(4)
@@ -80,10 +87,35 @@ class Position(NamedTuple):
     tip: Point
 
 
+class Heads:
+    """Writes a run's heads in order, from any thread. Its methods block."""
+
+    def __init__(self) -> None:
+        self._last: Position | None = None
+        self._lock = threading.Lock()
+
+    def write(self, position: Position, beat: int) -> None:
+        with self._lock:
+            self._last = position
+            write_head(position.folder, ArchiveFile(FileKind.HEAD, beat, position.tip, position.timeline_id))
+
+    def repeat(self, beat: int) -> None:
+        with self._lock:
+            if last := self._last:
+                write_head(last.folder, ArchiveFile(FileKind.HEAD, beat, last.tip, last.timeline_id))
+
+    def end(self) -> None:
+        """An abandoned heartbeat must not replace the head of a later run."""
+        self._last = None
+
+
 @dataclass(slots=True)
 class Run:
     """Attributes:
     keys: blocks, and raises StorageError. It returns None if the archive is not encrypted.
+    retention_s: that of its folder, as of the last listing.
+    head_at: the monotonic time at which the last head was begun.
+    has_folder: set once `ownership` has the ID of the folder.
     position: None until a timeline is known to belong to this cluster's history.
     oldest, newest: the ends of what can be restored.
     current_at: the monotonic time when `newest` last advanced, or the run began.
@@ -99,6 +131,12 @@ class Run:
     keys: Callable[[], Keyring | None]
     log: Logger
     memory: Memory
+    ownership: Ownership
+    launcher: Launcher
+    retention_s: float = RETENTION_S
+    heads: Heads = field(default_factory=Heads)
+    head_at: float = field(default_factory=trio.current_time)
+    has_folder: trio.Event = field(default_factory=trio.Event)
     position: Position | None = None
     oldest: Point | None = None
     newest: Point | None = None
@@ -114,6 +152,11 @@ class Run:
         """Whether this is the only member. Raises ApiError."""
         query = request(Query(Point(0, 0, 0, 0), is_local=True))
         return BoolValue.FromString(await self.client.backend.call(IS_ALONE_PATH, query)).value
+
+    async def witness(self, point: Point) -> Witness:
+        """Raises ApiError."""
+        query = request(Query(point, is_local=True))
+        return Witness.decode(BytesValue.FromString(await self.client.backend.call(WITNESS_PATH, query)).value)
 
     def active_key(self) -> Key | None:
         """Blocks."""

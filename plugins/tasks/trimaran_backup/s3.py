@@ -152,9 +152,13 @@ class _Upload:
         # Some servers require all parts but the last to have the same size.
         body = bytes(self._pending[:PART_BYTES])
         with self._session.client(self._action) as client:
-            self._upload_id = self._upload_id or client.create_multipart_upload(**self._target)["UploadId"]
-            sent = client.upload_part(**self._target, UploadId=self._upload_id, PartNumber=number, Body=body)
-        self._parts.append({"PartNumber": number, "ETag": sent["ETag"]})
+            # boto3 adds a checksum to each part, whose algorithm must be that of CreateMultipartUpload (see UploadPart).
+            has_checksums = client.meta.config.request_checksum_calculation == "when_supported"
+            target = self._target | ({"ChecksumAlgorithm": "CRC32"} if has_checksums else {})
+            self._upload_id = self._upload_id or client.create_multipart_upload(**target)["UploadId"]
+            sent = client.upload_part(**target, UploadId=self._upload_id, PartNumber=number, Body=body)
+        kept = ("ETag", "ChecksumCRC32") if has_checksums else ("ETag",)
+        self._parts.append({"PartNumber": number} | {name: sent[name] for name in kept if name in sent})
         del self._pending[:PART_BYTES]
 
     def commit(self) -> None:

@@ -1,52 +1,238 @@
-"""Before a lone member starts in an empty directory: restores its backup, or warns that there is one.
+"""Before a member with a backup starts: restores the backup if its directory is empty or behind, or warns that there is one.
 
-Invariant: with the option `restore`, a member starts empty only if a listing has shown that no write is archived.
+Invariant: with the option `restore`, a member starts empty only if a listing has shown that no write is archived, and
+accepts writes only once it has claimed the archive, or has been its owner.
 """
 
 from __future__ import annotations
 
 import secrets
-from contextlib import suppress
+import time
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 import trio
 
-from trimaran.disk.datadir import check_no_failed_restore, is_used
+from trimaran.disk.datadir import check_no_failed_restore, is_used, open_data_dir
 from trimaran.hooks.loader import Plugins, make_options
 from trimaran.hooks.log import Logger
 from trimaran.hooks.storage import StorageError
-from trimaran.node import ConfigError, NodeConfig
-from trimaran_backup import trimaran_tasks
+from trimaran.node import ConfigError, Node, NodeConfig, WriteGate, read_identity
+from trimaran_backup import returning, trimaran_tasks
+from trimaran_backup.archiver import Archiver
 from trimaran_backup.catalog import Target, is_archive
-from trimaran_backup.destination import listing
+from trimaran_backup.claims import Root
+from trimaran_backup.destination import Destination, listing
 from trimaran_backup.errors import ArchiveError
-from trimaran_backup.latest import latest_history, record_restore
+from trimaran_backup.guard import after_swap, without_restore
+from trimaran_backup.latest import History, latest_history
+from trimaran_backup.launcher import Launcher
 from trimaran_backup.options import BackupOptions
+from trimaran_backup.ownership import DISPLACED, Ownership
 from trimaran_backup.recovery import RestoredPoint, restore_archive
 from trimaran_backup.staging import staged
+from trimaran_backup.standby import Standby, standby_reason
+from trimaran_backup.swapping import beside
+from trimaran_backup.tenure import Source, State, Tenure, read_tenure, write_tenure
 from trimaran_backup.urls import open_destination
 from trimaran_encrypted import Keyring
 from trimaran_tools import RestoreError
 
-#: How long a start waits for the listing that only decides on a warning. A slower one continues in the background.
+#: How long a start waits for an archive that it can do without. A slower listing continues in the background.
 _LISTING_S: Final = 5.0
+#: After this, a start does not wait for its claim, although its writes do.
+_FIRST_LOOK_S: Final = 15.0
 
 
-async def before_start(config: NodeConfig, plugins: Plugins, log: Logger, *, is_unrelated: bool = False) -> None:
-    """Raises a StartupError. If this is cancelled, a restore continues on its thread, and keeps the directory locked.
+class Directory(NamedTuple):
+    """What the caller knows about the data directory. A store `is_unrelated` if it began empty, and never had a backup."""
 
-    A store `is_unrelated` if it exists, but was neither restored nor backed up.
-    """
-    options: BackupOptions = make_options(trimaran_tasks(), config.plugin_options.get("tasks.backup", {}))
-    if options.restore:
-        if is_unrelated:
-            await trio.to_thread.run_sync(_require_no_archive, options.url, config.data_dir, abandon_on_cancel=True)
-        await trio.to_thread.run_sync(_restore, options, config, plugins, log, abandon_on_cancel=True)
-    elif _is_alone(config, plugins):
-        with trio.move_on_after(_LISTING_S):
-            await trio.to_thread.run_sync(_warn, options.url, config.data_dir, log, abandon_on_cancel=True)
+    is_unrelated: bool = False
+    is_clustered: bool = False
+
+
+class Start:
+    """Call `prepare`, open a node with the configuration that it returns, and use that inside `serving`."""
+
+    def __init__(self, config: NodeConfig, plugins: Plugins, log: Logger, launcher: Launcher, facts: Directory) -> None:
+        self._config, self._plugins, self._log, self._launcher, self._facts = config, plugins, log, launcher, facts
+        self._options: BackupOptions = make_options(trimaran_tasks(), config.plugin_options.get("tasks.backup", {}))
+        store = config.plugin_options.get("wrapper.encrypted", {})
+        key_file = self._options.key_file or store.get("key_file") or store.get("key-file")
+        self._key_file = Path(key_file) if key_file else None
+        self._gate = WriteGate() if self._options.restore and not facts.is_clustered else None
+
+    async def check(self) -> None:
+        """Raises the errors of `prepare` that a running store can foresee, and changes nothing."""
+        if self._options.restore:
+            _require_alone(self._config, self._plugins)
+            if self._facts.is_unrelated:
+                await trio.to_thread.run_sync(self._require_no_archive, abandon_on_cancel=True)
+
+    async def prepare(self) -> NodeConfig:
+        """Raises a StartupError. If this is cancelled, a restore continues on its thread, and keeps the directory locked."""
+        config, url = self._config, self._options.url
+        await self.check()
+        try:
+            self._destination = open_destination(url)
+        except ArchiveError as error:
+            if self._options.restore:
+                raise StorageError(f"cannot restore the backup into {config.data_dir}: {error}") from error
+            return config  # opening the task reports it
+        self._is_new = not is_used(config.data_dir)
+        if self._gate is not None and self._is_new:
+            await trio.to_thread.run_sync(self._restore, abandon_on_cancel=True)
+        elif self._is_new and _is_alone(config, self._plugins):
+            with trio.move_on_after(_LISTING_S):
+                await trio.to_thread.run_sync(self._warn, abandon_on_cancel=True)
+        if self._gate is None:
+            config = without_restore(config)
+        self._ownership = self._own(read_tenure(config.data_dir))
+        if self._gate is not None:
+            if not self._is_new and await self._is_behind():
+                await trio.to_thread.run_sync(self._replace, abandon_on_cancel=True)
+            self._close_gate(self._gate)
+        task = replace(trimaran_tasks(), open=partial(Archiver, ownership=self._ownership, launcher=self._launcher))
+        tasks = [task if each == "backup" else each for each in config.tasks]
+        return replace(config, tasks=tasks, write_gate=self._gate or config.write_gate)
+
+    @asynccontextmanager
+    async def serving(self, node: Node) -> AsyncIterator[None]:
+        """The block begins once the store has claimed the archive, or is known to be a standby."""
+        if self._gate is None or self._gate.is_open or self._gate.is_refusing:
+            yield
+            return
+        source = self._ownership.tenure.source
+        if node.status().revision == (source.revision if source else 1):
+            self._ownership.update(state=State.STANDBY)
+        standby, failure = Standby(self._ownership, self._launcher, self._restore_for_swap, self._log), None
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(standby.run)
+            with trio.move_on_after(_FIRST_LOOK_S):
+                await standby.decided.wait()
+            try:
+                yield
+            except BaseException as error:  # so that it is not wrapped in a group
+                failure = error
+            nursery.cancel_scope.cancel()
+        if failure is not None:
+            raise failure
+
+    def _own(self, tenure: Tenure | None) -> Ownership:
+        def save(tenure: Tenure) -> None:
+            if is_used(self._config.data_dir):
+                write_tenure(self._config.data_dir, tenure)
+
+        self._has_tenure = tenure is not None
+        return Ownership(self._destination, tenure or Tenure(secrets.token_hex(4)), save, self._log, self._gate)
+
+    def _close_gate(self, gate: WriteGate) -> None:
+        tenure = self._ownership.tenure
+        if tenure.state is State.DISPLACED:
+            gate.refuse(reason := DISPLACED.format(self._destination))
+            self._log.error("backup_displaced", reason=reason)
+        elif tenure.state is State.STANDBY or self._is_new or (tenure.state is State.CANDIDATE and tenure.source):
+            gate.pause(standby_reason(self._destination))
+
+    # An existing store.
+
+    async def _is_behind(self) -> bool:
+        """Whether its data must be replaced. While earlier clients remain, such a store is displaced instead."""
+        ownership, has_clients = self._ownership, self._config.has_earlier_clients
+        if ownership.tenure.state is State.STANDBY and has_clients and self._launcher.swaps:
+            return False
+        is_behind = ownership.tenure.state is State.DISPLACED
+        with trio.move_on_after(_LISTING_S), suppress(ArchiveError):  # the task or the standby looks again
+            is_behind = is_behind or await trio.to_thread.run_sync(self._compare, abandon_on_cancel=True)
+        if is_behind and has_clients and ownership.tenure.state is not State.STANDBY:
+            has_served = ownership.tenure.has_served or ownership.tenure.state is State.OWNER
+            ownership.update(state=State.DISPLACED, has_served=has_served)
+            return False
+        return is_behind
+
+    def _compare(self) -> bool:
+        identity = None if self._has_tenure else read_identity(self._config.data_dir)
+        try:
+            return returning.is_behind(
+                self._ownership, None if self._has_tenure else identity.cluster if identity else 0
+            )
+        except returning.UnrelatedError as error:
+            raise StorageError(
+                f"{self._options.url} {error}, so {self._config.data_dir} cannot use it with backup_restore. To restore the "
+                "backup, move the directory away. To keep this store, give it another backup_url, or move the backup away"
+            ) from error
+
+    def _require_no_archive(self) -> None:
+        try:
+            if not is_archive(listing(open_destination(self._options.url))):
+                return
+            problem = "has one"
+        except (ArchiveError, OSError) as error:
+            problem = f"may have one ({error})"
+        raise StorageError(
+            f"{self._config.data_dir} was created without a backup, but {self._options.url} {problem}. To restore the "
+            "backup, move the directory away, and pass the same settings in every process. To keep this store, give it "
+            "another backup_url"
+        )
+
+    def _replace(self) -> None:
+        data_dir, ownership = self._config.data_dir, self._ownership
+        tenure, problems = ownership.tenure, list[str]()
+        name = (
+            "standby"
+            if tenure.state is State.STANDBY
+            else f"{time.strftime('%Y%m%dT%H%M%SZ', time.gmtime())}-{tenure.timeline_id}"
+        )
+        try:
+            with open_data_dir(data_dir, tighten=False):
+                if (history := latest_history(self._destination, ownership.look(), problems.append)) is None:
+                    return ownership.update(state=State.CANDIDATE, source=None, claim=0)  # the archive has been removed
+                with beside(data_dir, name) as (made, wal_dir):
+                    new = replace(self._config, data_dir=made, wal_dir=wal_dir)
+                    found = _restore_history(history, new, self._plugins, self._key_file, silent=tenure.silent)
+            self._report(found._replace(problems=problems + found.problems))
+            after_swap(self._config, self._log)
+        except (ArchiveError, RestoreError, OSError) as error:
+            raise StorageError(f"{data_dir} is behind its backup, which cannot be restored: {error}") from error
+        self._ownership = self._own(read_tenure(data_dir))
+        return None
+
+    def _restore_for_swap(self, history: History) -> None:
+        """The cluster keeps its ID, so that the watches of its clients continue."""
+        identity = read_identity(self._config.data_dir) if self._ownership.tenure.source else None
+        try:
+            with beside(self._config.data_dir, "") as (made, wal_dir):
+                new, silent = replace(self._config, data_dir=made, wal_dir=wal_dir), self._ownership.pulse
+                cluster_id = identity.cluster if identity else 0
+                self._report(_restore_history(history, new, self._plugins, self._key_file, silent, cluster_id))
+        except (RestoreError, OSError) as error:
+            raise StorageError(f"cannot restore the backup into {self._config.data_dir}: {error}") from error
+
+    # An empty directory.
+
+    def _restore(self) -> None:
+        if found := restore_if_needed(self._options.url, self._config, self._plugins, self._key_file):
+            self._report(found)
+
+    def _report(self, found: RestoredPoint) -> None:
+        for problem in found.problems:
+            self._log.warning(
+                "backup_restore_problem", error=problem, next_step="check with `trimaran backup status --verify`"
+            )
+        self._log.info("backup_restored", url=self._options.url, revision=found.restored.revision)
+
+    def _warn(self) -> None:
+        with suppress(ArchiveError, OSError):  # the start or the task reports them
+            if is_archive(listing(self._destination)):
+                self._log.warning(
+                    "backup_not_restored",
+                    reason=f"the store in {self._config.data_dir} is STARTING EMPTY, although {self._options.url} has a backup",
+                    next_step="to get that data, stop, move the directory away, and start with backup_restore",
+                )
 
 
 def _is_alone(config: NodeConfig, plugins: Plugins) -> bool:
@@ -54,65 +240,42 @@ def _is_alone(config: NodeConfig, plugins: Plugins) -> bool:
     return has_own_log and config.initial_cluster_state == "new" and len(config.initial_peer_urls()) == 1
 
 
-def _require_no_archive(url: str, data_dir: Path) -> None:
-    """Otherwise this store would become the newest history, and later restores would take it."""
-    try:
-        if not is_archive(listing(open_destination(url))):
-            return
-        problem = f"{url} has one"
-    except (ArchiveError, OSError) as error:
-        problem = f"{url} may have one ({error})"
-    raise StorageError(
-        f"{data_dir} was created without a backup, but {problem}. To keep this store, open it once without backup_restore. "
-        "To restore the backup, move the directory away, and pass the same settings in every process"
-    )
-
-
-def _warn(url: str, data_dir: Path, log: Logger) -> None:
-    with suppress(ArchiveError, OSError):  # the start or the task reports them
-        if not is_used(data_dir) and is_archive(listing(open_destination(url))):
-            log.warning(
-                "backup_not_restored",
-                reason=f"the store in {data_dir} is STARTING EMPTY, although {url} has a backup",
-                next_step="to get that data, stop and use `trimaran snapshot restore`. Only then set backup_restore, "
-                "which takes the newest history",
-            )
-
-
-def _restore(options: BackupOptions, config: NodeConfig, plugins: Plugins, log: Logger) -> None:
-    store = config.plugin_options.get("wrapper.encrypted", {})
-    key_file = options.key_file or store.get("key_file") or store.get("key-file")
-    if found := restore_if_needed(options.url, config, plugins, Path(key_file) if key_file else None):
-        for problem in found.problems:
-            log.warning(
-                "backup_restore_problem", error=problem, next_step="check with `trimaran backup status --verify`"
-            )
-        log.info("backup_restored", url=options.url, revision=found.restored.revision)
-
-
-def restore_if_needed(url: str, config: NodeConfig, plugins: Plugins, key_file: Path | None) -> RestoredPoint | None:
-    """None if the directory has a store, or there is no backup. Blocks. Raises a StartupError."""
+def _require_alone(config: NodeConfig, plugins: Plugins) -> None:
     if not _is_alone(config, plugins) or not plugins.storage(config.storage).on_disk:
         raise ConfigError(
             "an automatic restore (--backup-restore) is only for a single member with its data on its own disk: "
             "restore a cluster or PostgreSQL with `trimaran cluster restore` or `trimaran snapshot restore`"
         )
+
+
+def restore_if_needed(url: str, config: NodeConfig, plugins: Plugins, key_file: Path | None) -> RestoredPoint | None:
+    """None if the directory has a store, or there is no backup. Blocks. Raises a StartupError."""
+    _require_alone(config, plugins)
     try:
         if is_used(config.data_dir):
             return None
         check_no_failed_restore(config.data_dir)
         with staged(config.data_dir, config.wal_dir) as made:
-            skipped: list[str] = []
-            if (history := latest_history(destination := open_destination(url), skipped.append)) is None:
+            problems: list[str] = []
+            destination: Destination = open_destination(url)
+            if (history := latest_history(destination, Root(listing(destination)), problems.append)) is None:
                 return None
-            # With the ID of an earlier restore of the same state, it might continue a history that is not the newest.
-            new = replace(config, data_dir=made, initial_cluster_token=secrets.token_hex(16))
-            keys = None if key_file is None else Keyring(key_file)
-            found = restore_archive(str(history.folder), Target(), new, keys, plugins=plugins, refuses_cluster=True)
-            try:
-                record_restore(destination, history, found.restored.revision, found.restored.cluster_id)
-            except ArchiveError as error:  # a full or read-only destination must not prevent the start
-                skipped.append(f"the restore was not recorded in the archive: {error}")
-            return found._replace(problems=[*skipped, *found.problems])
+            found = _restore_history(history, replace(config, data_dir=made), plugins, key_file)
+            return found._replace(problems=[*problems, *found.problems])
     except (ArchiveError, RestoreError, OSError) as error:
         raise StorageError(f"cannot restore the backup into {config.data_dir}: {error}") from error
+
+
+def _restore_history(
+    history: History, config: NodeConfig, plugins: Plugins, key_file: Path | None, silent: str = "", cluster_id: int = 0
+) -> RestoredPoint:
+    # With the ID of an earlier restore of the same state, an older release might continue a history that is not the newest.
+    config = replace(config, initial_cluster_token=secrets.token_hex(16))
+    keys = None if key_file is None else Keyring(key_file)
+    url = str(history.folder)
+    found = restore_archive(url, Target(), config, keys, plugins=plugins, refuses_cluster=True, cluster_id=cluster_id)
+    revision = found.restored.revision
+    note = history.restore_note(found.restored.cluster_id, revision)
+    source = Source(history.timeline_id, history.tip.index, revision, note=note)
+    write_tenure(config.data_dir, Tenure(secrets.token_hex(4), source=source, silent=silent))
+    return found

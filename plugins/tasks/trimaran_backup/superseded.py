@@ -1,24 +1,25 @@
 """Deletes the folders that automatic restores have superseded, once they are older than the retention.
 
-Invariants: this member's history has every revision that a deleted folder could restore, and its newest snapshot has just
-been found intact. So the folders of other stores stay, and so do those with writes that a restore has left behind.
+Invariants: this member is current, its history has every revision that a deleted folder could restore, and its newest
+snapshot has just been found intact. So the folders of other stores stay, and so do those with writes that a restore has
+left behind.
 """
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from functools import partial
 from itertools import compress, count
 from typing import NamedTuple
 
 import trio
 
-from trimaran_backup.catalog import Catalog, timelines
-from trimaran_backup.destination import listing
+from trimaran_backup.about import read_about
+from trimaran_backup.catalog import Catalog
 from trimaran_backup.expiry import is_intact, old_dates
-from trimaran_backup.names import AGES, HEAD, FileKind, Timeline
-from trimaran_backup.origins import Restore, restores
+from trimaran_backup.names import ABOUT, AGES, HEAD, FileKind, Timeline
+from trimaran_backup.origins import contained_revisions
 from trimaran_backup.run import Position, Run
 
 
@@ -31,16 +32,16 @@ class _Cutoff(NamedTuple):
 
 async def delete_superseded(run: Run, position: Position, catalog: Catalog) -> None:
     """The catalog must be complete. Raises ArchiveError, StorageError, ApiError."""
-    names = await run.in_thread(partial(listing, run.destination))
-    folders, records = timelines(names), restores(names)
-    own = next((each for each in folders if each.id == position.timeline_id), None)
-    if not (records and own):
+    root = await run.in_thread(run.ownership.look)
+    folders, records, own = list(root.folders.values()), root.restores, root.folders.get(position.timeline_id)
+    claim = root.claim_of(position.timeline_id)
+    if not (records and own) or root.is_aside(own.id) or (claim and claim.number < root.last_number):
         return
     contained = contained_revisions(folders, records, own, catalog.snapshots[-1].end.revision)
     earlier = {
         each: records[each.cluster_id].second for each in contained if each <= own and each.cluster_id in records
     }
-    cutoff = await _cutoff(run, position, catalog, earlier)
+    cutoff = await _cutoff(run, position, catalog, earlier, run.retention_s)
     origins = {each: records[each.cluster_id].origin for each in contained if each.cluster_id in records}
     if any(each > own and at.timeline_id != own.id and at != origins.get(own) for each, at in origins.items()):
         # Only the earlier folders show a restore that this later copy of an ancestor is outdated.
@@ -53,6 +54,11 @@ async def delete_superseded(run: Run, position: Position, catalog: Catalog) -> N
         old = await run.in_thread(partial(Catalog.read, run.destination.folder(str(timeline))))
         if not _has_expired(old, revision, cutoff.second):
             continue
+        about = await run.in_thread(partial(read_about, old.folder))
+        if about and about.retention_s > run.retention_s:
+            longer = await _cutoff(run, position, catalog, earlier, about.retention_s)
+            if timeline in longer.recent or not _has_expired(old, revision, longer.second):
+                break  # the later folders link to it
         is_verified = is_verified or await is_intact(run, catalog, catalog.snapshots[-1])
         if not is_verified:
             run.needs_review()
@@ -60,6 +66,8 @@ async def delete_superseded(run: Run, position: Position, catalog: Catalog) -> N
         if not await _empty(run, old):
             return
         await run.in_thread(partial(run.destination.delete, str(timeline)))
+        for note in root.notes_of(timeline.id):
+            await run.in_thread(partial(run.destination.delete, note))
         run.log.info("backup_expired", files=len(old.files), folder=str(old.folder))
         remaining[timeline.cluster_id] -= 1
         if record and not remaining[timeline.cluster_id]:
@@ -75,25 +83,11 @@ async def delete_superseded(run: Run, position: Position, catalog: Catalog) -> N
             await run.in_thread(partial(run.destination.delete, str(record)))
 
 
-def contained_revisions(
-    folders: Sequence[Timeline], records: Mapping[int, Restore], own: Timeline, revision: int
-) -> dict[Timeline, int]:
-    """For each ancestor of `own`, and each copy of one: up to which revision `own` at `revision` has the same history."""
-    origins = {each.id: records[each.cluster_id].origin for each in folders if each.cluster_id in records}
-    ancestors, origin = {own.id: revision}, origins.get(own.id)
-    while origin and origin.timeline_id not in ancestors:
-        ancestors[origin.timeline_id] = origin.revision
-        origin = origins.get(origin.timeline_id)
-    copies = {
-        name: each.revision for name, each in origins.items() if each.revision <= ancestors.get(each.timeline_id, 0)
-    }
-    shared = copies | ancestors
-    return {each: shared[each.id] for each in folders if each.id in shared}
-
-
-async def _cutoff(run: Run, position: Position, catalog: Catalog, earlier: Mapping[Timeline, int]) -> _Cutoff:
+async def _cutoff(
+    run: Run, position: Position, catalog: Catalog, earlier: Mapping[Timeline, int], retention_s: float
+) -> _Cutoff:
     """By the rules of expiry.py. `earlier` has the dates at which this folder and those before it begin."""
-    retention_s, now = run.options.retention_s, trio.current_time()
+    now = trio.current_time()
     if any(run.memory.ages.age_s(each, now) > retention_s for each in catalog.snapshots):
         return _Cutoff(position.tip.second - retention_s)
     points = await run.in_thread(lambda: sorted(file.end for file in catalog.files))
@@ -115,7 +109,7 @@ async def _empty(run: Run, old: Catalog) -> bool:
     """False if it has given way to a review. The head goes last, so that a restore can still tell what the folder was."""
     files = sorted(old.files, key=lambda file: file.kind is not FileKind.SNAPSHOT)
     await run.in_thread(old.folder.tidy)
-    for name in (*map(str, files), AGES, HEAD):
+    for name in (*map(str, files), AGES, HEAD, ABOUT):
         if run.review.is_set():
             return False
         await run.in_thread(partial(old.folder.delete, name))

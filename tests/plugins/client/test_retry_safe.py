@@ -25,7 +25,7 @@ SAFE = {
     """,
     "the member rejects it on arrival, because of its role or load": """
         RequestTooManyRequests NoLeader NotLeader NotSupportedForLearner NotCapable BadLeaderTransferee Unhealthy
-        ClusterIDMismatch ClusterVersionUnavailable NotRecording TokenPending
+        ClusterIDMismatch ClusterVersionUnavailable NotRecording TokenPending WritesPaused
     """,
     "authentication and authorization come before any change": """
         UserEmpty AuthFailed NoPasswordUser PermissionDenied AuthNotEnabled InvalidAuthToken AuthOldRevision InvalidAuthMgmt

@@ -4,14 +4,19 @@ import re
 import shutil
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
+from itertools import count
+from threading import Event
 
 import httpx
 import pytest
 
+import trimaran
 from tests.plugins.client.shared.hosts import has_host, replace_host, until
 from tests.plugins.commands.composed import shell
 from tests.plugins.commands.ports import free_ports
+from tests.plugins.commands.s3_server import BUCKET, environment, seaweedfs
 from tests.servers import REPOSITORY, child_environment, free_port
 
 EXAMPLES, PAGE = REPOSITORY / "docs/examples", (REPOSITORY / "docs/quickstart.md").read_text()
@@ -39,10 +44,10 @@ def folder(request, tmp_path):
 def serving(folder, *flags, **variables):
     port = free_port()
     command = [sys.executable, "-m", *f"{SERVERS[folder.name]}{port}".split(), *flags]
-    environment = child_environment() | {"HOME": str(folder), "XDG_RUNTIME_DIR": str(folder)} | variables
+    given = child_environment() | {"HOME": str(folder), "XDG_RUNTIME_DIR": str(folder)} | variables
     with (
         (folder / "output").open("a") as output,
-        subprocess.Popen(command, cwd=folder, env=environment, stdout=output) as server,
+        subprocess.Popen(command, cwd=folder, env=given, stdout=output) as server,
         httpx.Client(base_url=f"http://127.0.0.1:{port}", timeout=60, trust_env=False) as http,
     ):
         try:
@@ -60,10 +65,10 @@ def ready(http):
     return http
 
 
-def shipped(http, count):
+def shipped(http, number):
     with ready(http).stream("GET", "/events", headers={"Last-Event-ID": "1"}) as events:
         items = (line.removeprefix("data: ").strip('"') for line in events.iter_lines() if line.startswith("data:"))
-        return [next(items) for _ in range(count)]
+        return [next(items) for _ in range(number)]
 
 
 @pytest.mark.long
@@ -91,3 +96,61 @@ def test_service_runs_is_restored_and_grows_into_a_cluster(folder):
         members = [stack.enter_context(serving(folder, "--workers=1", STORE=f"prod/m{n}/member.toml")) for n in "123"]
         assert [shipped(each, 1) for each in members] == [["tea"]] * 3
     assert (folder / "output").read_text().count("since the last report") == 1
+
+
+@pytest.mark.long
+def test_rolling_deployment_on_s3_under_load_loses_no_order(folder, tmp_path):
+    def order():
+        for number in count():
+            if done.is_set():
+                return
+            with suppress(httpx.TransportError, RuntimeError):  # its server has just stopped, or its client was closed
+                if routes[-1].post(f"/orders/{number}").status_code == 202:
+                    accepted.append(str(number))
+
+    def more_orders():
+        before = len(accepted)
+        until(lambda: len(accepted) > before + 20)
+
+    def container(name):
+        stack = containers.enter_context(ExitStack())
+        http = stack.enter_context(serving(folder, **variables, STORE=name))
+        return ready(http), stack
+
+    source = folder / "shop.py"
+    text = source.read_text().replace('getenv("BACKUP_URL")', 'getenv("BACKUP_URL"), backup_restore=True')
+    source.write_text(text.replace("orders_per_minute: int = 10", "orders_per_minute: int = 10**6"))
+    accepted, routes, done = [], [], Event()
+    with ExitStack() as containers, ThreadPoolExecutor() as pool:
+        (tmp_path / "s3").mkdir()
+        (s3 := seaweedfs(tmp_path / "s3")).start()
+        containers.callback(s3.kill)
+        variables = environment(s3.url) | {"BACKUP_URL": f"s3://{BUCKET}/shop/"}
+        http, running = container("first")
+        routes.append(http)
+        load = pool.submit(order)
+        try:
+            for name in ("second", "third"):
+                more_orders()
+                http, standby = container(name)
+                more_orders()
+                routes.append(http)
+                running.close()
+                running = standby
+            more_orders()
+        finally:
+            done.set()
+        load.result()
+        with trimaran.connect_blocking(str(folder / "third")) as store:
+            values = {kv.value.decode(errors="replace").strip('"') for kv in every_version(store)}
+        assert set(accepted) <= values
+
+
+def every_version(store):
+    """An order's job is deleted once it is shipped."""
+    last = store.put("end", b"").revision
+    with store.watch_prefix("", start_revision=1) as watch:
+        for event in watch:
+            yield event.kv
+            if event.kv.mod_revision == last:
+                return

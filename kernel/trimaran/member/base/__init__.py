@@ -1,5 +1,6 @@
 """What all parts of a member share.
 
+gate.py           stops all changes to the keys
 config.py         the member's limits
 timers.py         callbacks by due time
 host.py           what the member needs from the program that runs it

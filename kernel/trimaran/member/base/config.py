@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from enum import Enum
 
 from trimaran.api.checks import PEER_SCHEMES
+from trimaran.member.base.gate import WriteGate
 
 #: etcd's default for `--max-request-bytes`: 1.5 MiB.
 MAX_REQUEST_BYTES = 3 * 512 * 1024
@@ -51,6 +52,8 @@ class SharedSettings:
     has_earlier_clients: bool = False
     #: When the directory's files were last changed before this run; 0 if that is unknown. No setting changes this.
     closed_second: int = 0
+    #: The backup of a lone member closes it while another store owns the archive. No setting changes this.
+    write_gate: WriteGate | None = None
 
 
 @dataclass(frozen=True, slots=True)

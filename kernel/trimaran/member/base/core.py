@@ -10,6 +10,7 @@ from trimaran.api.errors import ApiError, NoLeader, Stopped
 from trimaran.member.base.activity import MemberActivity
 from trimaran.member.base.condition import ALLOWED, TRANSITIONS, Condition, Event, Use
 from trimaran.member.base.config import MemberConfig
+from trimaran.member.base.gate import WriteGate
 from trimaran.member.base.host import ManualHost, MemberHost
 from trimaran.member.base.request_trace import RequestTraces
 from trimaran.member.base.steps import Resume
@@ -56,6 +57,7 @@ class MemberCore:
         #: Bytes in use at the last measurement of the state store, plus the cost of its proposals that were applied since.
         self.used_bytes = 0
         self.condition = Condition.SERVING
+        self.gate = config.write_gate or WriteGate()
         #: Clear it before the keys or the condition change: see pipeline/direct_reads.py.
         self.published: list[list[dict[bytes, bytes]]] = []
         #: Why the state must not be used, until a repair has taken over.

@@ -126,7 +126,7 @@ class LeaseExpiry:
         self._next_turn(partial(heard, member.id))  # its own sockets are read first
 
     def _expire(self) -> None:
-        if self._member.is_leader and self._member.allows(Use.STATE):
+        if self._member.is_leader and self._member.allows(Use.STATE) and self._member.gate.is_open:
             expired = self.timers.expired(EXPIRIES_PER_TICK, self._cleared_until)
             proposed = expire_leases(self.requests, expired, self._applied)
             self._in_flight += proposed

@@ -56,7 +56,7 @@ class OverdueLeases:
         return self._scheduled[0][0] if self._scheduled else inf
 
     def has_any(self) -> bool:
-        return bool(self._overdue) or (bool(self._scheduled) and self._collect(self._member.host.boot_time()))
+        return (bool(self._overdue) or bool(self._scheduled)) and self._collect(self._member.host.boot_time())
 
     def includes(self, lease_id: int) -> bool:
         return self.has_any() and self._is_overdue(lease_id, self._member.host.boot_time())
@@ -83,7 +83,9 @@ class OverdueLeases:
         return lease if lease is not None and lease.ends_at == entry[0] else None
 
     def _collect(self, now: float) -> bool:
-        """Fill the next round. Returns whether it has any lease."""
+        """Fill the next round. Returns whether it has any lease. None has while the member's gate is closed."""
+        if not self._member.gate.is_open:
+            return False
         scheduled = self._scheduled
         while scheduled and scheduled[0][0] <= now and len(self._overdue) < _ROUND_LEASES:
             lease = self._lease_of(heappop(scheduled))

@@ -39,6 +39,8 @@ PROPOSAL_BYTES_MAX = 64 * 1024 * 1024
 ENTRY_BYTES_MAX = 256 * 1024 * 1024
 #: Entries that no client sends. The cluster needs them however low this member's `--max-request-bytes` is.
 _INTERNAL: Final = frozenset((Kind.LEADER_ONLY, Kind.LEASE_EXPIRE, Kind.LEASE_CHECKPOINT, Kind.PUBLISH, Kind.ARRIVE))
+#: The member's own entries that a closed gate stops. Clients' requests all stop there.
+_CHANGES_KEYS: Final = frozenset((Kind.PUT, Kind.DELETE_RANGE, Kind.TXN, Kind.LEASE_REVOKE, Kind.EXPIRING_PUT))
 #: The cost in flight, in the two windows. A request costs its bytes, the overhead, and more for each key that it visits.
 #: With a round trip of 80 ms, one member can still write 16,000 small values per second, or 25 MB of large ones.
 SMALL_WINDOW_BYTES = 1024 * 1024
@@ -70,6 +72,9 @@ class Source(Protocol):
 
     @property
     def is_outdated(self) -> bool: ...
+
+    @property
+    def is_in_process(self) -> bool: ...
 
 
 class SpaceMaker(Protocol):
@@ -138,6 +143,8 @@ class Proposals:
         self.space: SpaceMaker | None = None
         #: Requests that wait for space, in order of arrival. They have reserved none.
         self._held: deque[_Queued] = deque()
+        #: Requests of this process that wait for the member's gate to open. Other clients try again instead.
+        self._paused: deque[_Queued] = deque()
         self._small, self._large = _Window(SMALL_WINDOW_BYTES), _Window(LARGE_WINDOW_BYTES)
         self.windows = (self._small, self._large)
         #: Requests up to this id no longer count in a window.
@@ -169,9 +176,14 @@ class Proposals:
         """
         cost = 0 if source is None else len(body) + _OVERHEAD_BYTES + keys * _BYTES_PER_KEY
         error = self._refusal(kind, body, source, cost)
+        if error is None and not self._member.gate.is_open and (source is not None or kind in _CHANGES_KEYS):
+            if source is not None and source.is_in_process and not self._member.gate.is_refusing:
+                self._hold(_Queued(kind, head + body, done, who, source, cost, added_bytes), self._paused)
+                return
+            error = self._member.gate.error()
         if error is None and added_bytes and (self._held or not self._fits(added_bytes)):
             if self.space is not None and source is not None and self._member.is_alone:
-                self._hold(_Queued(kind, head + body, done, who, source, cost, added_bytes))
+                self._hold(_Queued(kind, head + body, done, who, source, cost, added_bytes), self._held)
                 return
             error = self._quota_refusal(added_bytes)
         if error is not None:
@@ -199,17 +211,30 @@ class Proposals:
             is_over = quota_bytes <= self.space.counted_bytes() + wanted_bytes
         return not (is_over or self._alarm_asked or member.machine.alarms.no_space)
 
-    def _hold(self, queued: _Queued) -> None:
-        self._held.append(queued)
+    def _hold(self, queued: _Queued, place: deque[_Queued]) -> None:
+        place.append(queued)
         self.queued += 1
         self.pending_bytes += len(queued.body)
         self._member.host.wake()
 
-    def _take_held(self) -> _Queued:
-        queued = self._held.popleft()
+    def _take_held(self, place: deque[_Queued] | None = None) -> _Queued:
+        queued = (self._held if place is None else place).popleft()
         self.queued -= 1
         self.pending_bytes -= len(queued.body)
         return queued
+
+    def _resume(self) -> None:
+        """Writes that wait at the gate go on if it has opened, and end if it refuses them or their callers have gone."""
+        gate = self._member.gate
+        for _ in range(len(self._paused)):
+            queued = self._take_held(self._paused)
+            if queued.source.is_abandoned or gate.is_refusing:
+                queued.done(ApplyResult(self._member.store.revision, b"", gate.error()))
+            elif gate.is_open:
+                self._enqueue(queued)
+                self._member.host.wake()
+            else:
+                self._hold(queued, self._paused)
 
     @property
     def held_bytes(self) -> int:
@@ -417,6 +442,8 @@ class Proposals:
         Queued requests have no deadline while their window moves. They time out with a request that has blocked it.
         """
         self._may_admit_large = True
+        if self._paused:
+            self._resume()
         if self.entries:  # they wait for a leader
             self._second = self._read_clock()
         timed_out = []
@@ -474,8 +501,9 @@ class Proposals:
         }
 
     def stop(self, error: ApiError) -> None:
-        while self._held:
-            self._enqueue(self._take_held())
+        for place in (self._held, self._paused):
+            while place:
+                self._enqueue(self._take_held(place))
         self._end_queued(self._small, error)
         self._end_queued(self._large, error)
         pending, self.pending, self.pending_bytes, self._reserved_bytes = self.pending, {}, 0, 0

@@ -143,6 +143,10 @@ class ServedCall:
         return self.access.enforces and self._generation != self.access.callers.generation
 
     @property
+    def is_in_process(self) -> bool:
+        return str(getattr(self.outer, "peer", "")) == "in-process"
+
+    @property
     def wants_leader(self) -> bool:
         """Whether the client requires a member with a leader (`hasleader: true`, as etcd's clients send it)."""
         return self.outer.metadata.get("hasleader") == "true"

@@ -157,6 +157,8 @@ class Primary:
                 raise error
 
     def _renew(self, lease_id: int) -> int:
+        if self._member.gate.is_refusing:  # the holder must not rely on its lock
+            return 0
         if self._member.overdue_leases.includes(lease_id):
             return _NEEDS_LOG
         try:

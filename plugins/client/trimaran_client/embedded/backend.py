@@ -73,7 +73,7 @@ class EmbeddedBackend(Backend):
         return self.calls.detached_calls
 
     def using(self, options: CallOptions) -> Backend:
-        return bounded(self.with_options(options), options)
+        return bounded(self.with_options(options), options, self.calls)
 
     def with_options(self, options: CallOptions) -> EmbeddedBackend:
         """Like `using`, without the timeout, which a caller in another thread applies itself."""

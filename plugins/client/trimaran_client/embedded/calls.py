@@ -14,7 +14,7 @@ import trio
 
 from trimaran.api import errors
 from trimaran.api.call import Method
-from trimaran.api.errors import ApiError
+from trimaran.api.errors import ApiError, DeadlineExceeded
 from trimaran_client.detached import DetachedCalls
 from trimaran_client.embedded.task_calls import NO_METADATA, LocalCall, LocalUnaryCall
 from trimaran_client.renewals import Renewals
@@ -59,6 +59,11 @@ class EmbeddedCalls:
         self._alone_until = 0.0
         #: The number of tasks that wait for the response of a unary call.
         self._waiting = 0
+
+    def timed_out(self) -> ApiError:
+        """The error for a call that has reached its deadline."""
+        gate = self.node.config.write_gate
+        return DeadlineExceeded() if gate is None or gate.is_open else DeadlineExceeded(gate.error().text)
 
     def close(self, error: ApiError) -> None:
         """The node has stopped: fail all running calls with `error`, and reject new ones."""

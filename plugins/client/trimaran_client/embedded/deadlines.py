@@ -14,6 +14,7 @@ import anyio
 from trimaran.api import errors
 from trimaran_client.backend import Backend, CallOptions, View
 from trimaran_client.detached import DETACHMENT
+from trimaran_client.embedded.calls import EmbeddedCalls
 from trimaran_client.expiring_rpc import (
     ExpiringPut,
     ExpiringResult,
@@ -26,23 +27,23 @@ from trimaran_client.values import KeyValue, OpResult
 T = TypeVar("T")
 
 
-def bounded(backend: Backend, options: CallOptions) -> Backend:
+def bounded(backend: Backend, options: CallOptions, calls: EmbeddedCalls | None = None) -> Backend:
     """Returns `backend` itself if the options have no timeout."""
-    return backend if options.timeout_s is None else BoundedBackend(backend, options.timeout_s)
+    return backend if options.timeout_s is None else BoundedBackend(backend, options.timeout_s, calls)
 
 
 class BoundedBackend(View):
     """Raises DeadlineExceeded if a call takes longer than `timeout_s`."""
 
-    def __init__(self, inner: Backend, timeout_s: float) -> None:
+    def __init__(self, inner: Backend, timeout_s: float, calls: EmbeddedCalls | None = None) -> None:
         super().__init__(inner)
-        self._timeout_s = timeout_s
+        self._timeout_s, self._calls = timeout_s, calls
 
     async def _within(self, call: Awaitable[T]) -> T:
         timeout_s, detachment = limit_s(self._timeout_s), DETACHMENT.get()
         with anyio.move_on_after(timeout_s if detachment is None else detachment.patience_s(timeout_s)):
             return await call
-        raise errors.DeadlineExceeded
+        raise self._calls.timed_out() if self._calls else errors.DeadlineExceeded
 
     @property
     def call_options(self) -> CallOptions:

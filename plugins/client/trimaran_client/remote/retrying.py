@@ -33,6 +33,7 @@ _TRANSIENT = (
     errors.NotSupportedForLearner,
     errors.RequestTooManyRequests,
     errors.TokenPending,
+    errors.WritesPaused,
 )
 #: RPCs that an etcd follower or etcd's grpc-proxy forwards, and resends if the response is lost. The value is the error
 #: of the resent request if the first one was applied.

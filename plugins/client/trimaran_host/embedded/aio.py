@@ -99,7 +99,9 @@ class AsyncioBackend(PostedBackend):
             raise
 
     def using(self, options: CallOptions) -> Backend:
-        return bounded(AsyncioBackend(self._portal, self._inner.with_options(options), self._posted), options)
+        return bounded(
+            AsyncioBackend(self._portal, self._inner.with_options(options), self._posted), options, self._inner.calls
+        )
 
     async def call(self, path: str, request: bytes, *, endpoint: str | None = None) -> bytes:
         if _STAGES.get() is not None:

@@ -8,7 +8,6 @@ from datetime import timedelta
 from functools import partial
 from typing import Any, NoReturn, TypeVar, Unpack
 
-from trimaran.api import errors
 from trimaran.clock import monotonic
 from trimaran.hooks.loader import Plugins
 from trimaran.hooks.log import Logger
@@ -40,7 +39,7 @@ class ThreadBackend(PostedBackend):
     def __init__(
         self, portal: Portal[Any], inner: EmbeddedBackend, posted: PostedCalls, timeout_s: float | None = None
     ) -> None:
-        super().__init__(inner, posted, bounded(inner, CallOptions(timeout_s)))
+        super().__init__(inner, posted, bounded(inner, CallOptions(timeout_s), inner.calls))
         self._portal = portal
         self._timeout_s = timeout_s
 
@@ -68,7 +67,7 @@ class ThreadBackend(PostedBackend):
         call = self.start(path, request, done.release)
         try:
             if not done.acquire(timeout=patience_s):
-                raise errors.DeadlineExceeded
+                raise self._inner.calls.timed_out()
         except BaseException:
             self._posted.cancel(call)
             raise

@@ -247,8 +247,11 @@ class RunDirectory:
                 raise
         return file
 
+    def client_files(self) -> list[Path]:
+        return self._files(_CLIENT, _GUEST)
+
     def dead_clients(self) -> list[Path]:
-        return [path for path in self._files(_CLIENT, _GUEST) if not is_locked(path)]
+        return [path for path in self.client_files() if not is_locked(path)]
 
     def _files(self, *prefixes: str) -> list[Path]:
         with suppress(FileNotFoundError, NotADirectoryError):

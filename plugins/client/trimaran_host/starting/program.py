@@ -15,6 +15,7 @@ from trimaran.hooks.loader import Plugins
 from trimaran.hooks.log import Logger
 from trimaran.node import Node
 from trimaran.platforms import require_posix
+from trimaran_backup.launcher import Launcher
 from trimaran_client.remote.visits import has_visitors
 from trimaran_client.system import SYSTEM
 from trimaran_host.starting.discovery import Discovery
@@ -27,7 +28,7 @@ from trimaran_settings.selection import check_options
 
 @asynccontextmanager
 async def run_node(
-    plugins: Plugins | None, log: Logger | None, resolved: Callable[[], Resolved]
+    plugins: Plugins | None, log: Logger | None, resolved: Callable[[], Resolved], launcher: Launcher | None = None
 ) -> AsyncIterator[Node]:
     require_posix("an embedded node")
     if not trio.lowlevel.in_trio_run():
@@ -50,7 +51,7 @@ async def run_node(
     if config.listen_client_urls:
         # The frontend would import it in the background. A fork at that moment leaves the child with half a module.
         import_module("prometheus_client")
-    async with start_node(config, discovery, plugins, logger) as node:
+    async with start_node(config, discovery, plugins, logger, launcher) as node:
         yield node
 
 

@@ -7,9 +7,9 @@ a directory cannot be told from the original. But it warns about what it lacks, 
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, nullcontext
 from dataclasses import replace
-from typing import cast
+from typing import TYPE_CHECKING, cast
 
 import trio
 
@@ -19,22 +19,33 @@ from trimaran.hooks.loader import Plugins
 from trimaran.hooks.log import Logger, QuietLog
 from trimaran.node import ConfigError, Node, NodeConfig, open_node
 from trimaran.runtime import node as runtime
+from trimaran.runtime.storage.repair_files import read_peers
+from trimaran_backup.guard import after_swap, without_restore
+from trimaran_backup.launcher import Launcher
 from trimaran_host.starting.discovery import Discovery
 from trimaran_settings.backup_mark import BEGAN_EMPTY, HAD_BACKUP, is_unrelated_to_backup
 from trimaran_settings.protections import BACKUP, BACKUP_KEY, forget_command, named, omitted
 from trimaran_settings.record import read_protections, selected_protections, void_record, write_record
 from trimaran_support.draining import drain_all
 
+if TYPE_CHECKING:
+    from trimaran_backup.starting import Start
+
 
 @asynccontextmanager
-async def start_node(config: NodeConfig, discovery: Discovery, plugins: Plugins, log: Logger) -> AsyncIterator[Node]:
+async def start_node(
+    config: NodeConfig, discovery: Discovery, plugins: Plugins, log: Logger, launcher: Launcher | None = None
+) -> AsyncIterator[Node]:
     """Find the members, restore or check the backup, open the node, and record its settings. Raises a StartupError."""
     given = config = await discovery.settled(config, log)
+    after_swap(config, log)
     is_new, recorded = not is_used(config.data_dir), _recorded(config, log)
-    if BACKUP_KEY in recorded and BACKUP_KEY not in selected_protections(config):
+    if _lacks_key(config, recorded):
         config = replace(config, tasks=[each for each in config.tasks if each != "backup"])
-    await prepare_backup(config, plugins, log)
-    async with open_node(config, plugins=plugins, log=log) as node:
+    backup = backup_start(config, plugins, log, launcher)
+    async with open_node(
+        await backup.prepare() if backup else without_restore(config), plugins=plugins, log=log
+    ) as node:
         if not config.is_for_commands:
             selected, optional = selected_protections(given), _optional_observers(node)
             protecting = [name for name in selected if name not in optional]
@@ -43,25 +54,33 @@ async def start_node(config: NodeConfig, discovery: Discovery, plugins: Plugins,
             _record(given, protecting, lacking, log)
             _mark(config, log, is_new=is_new)
         try:
-            yield node
+            async with backup.serving(node) if backup else nullcontext():
+                yield node
         finally:
             # No write may be acknowledged after the backup's last upload. A cancelled node makes no such upload.
-            if "backup" in config.tasks and is_running():
+            if backup and is_running():
                 with trio.CancelScope(shield=True):
                     await drain_all(node.frontends)
 
 
-async def prepare_backup(config: NodeConfig, plugins: Plugins, log: Logger) -> None:
-    if "backup" in config.tasks:
-        from trimaran_backup.starting import before_start
+def backup_start(config: NodeConfig, plugins: Plugins, log: Logger, launcher: Launcher | None = None) -> Start | None:
+    if "backup" not in config.tasks:
+        return None
+    from trimaran_backup.starting import Directory, Start  # only now, because it loads the tools and the client
 
-        await before_start(config, plugins, log, is_unrelated=is_unrelated_to_backup(config.data_dir))
+    facts = Directory(is_unrelated_to_backup(config.data_dir), len(read_peers(config.data_dir) or ()) > 1)
+    return Start(config, plugins, log, launcher or Launcher(), facts)
 
 
 def not_protecting(node: Node, given: NodeConfig) -> list[str]:
     """What was given or is recorded, but does not protect the running node."""
-    named_ones = {*selected_protections(given), *_recorded(given, QuietLog())}
-    return sorted(named_ones.difference(selected_protections(node.config)).union(_optional_observers(node)))
+    selected, recorded = selected_protections(given), _recorded(given, QuietLog())
+    silent = [BACKUP] if _lacks_key(given, recorded) else []
+    return sorted({*recorded}.difference(selected).union(_optional_observers(node), silent))
+
+
+def _lacks_key(config: NodeConfig, recorded: list[str]) -> bool:
+    return BACKUP_KEY in recorded and BACKUP_KEY not in selected_protections(config)
 
 
 def is_running() -> bool:

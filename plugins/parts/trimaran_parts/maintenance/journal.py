@@ -35,7 +35,18 @@ from trimaran_parts.maintenance import recent_entries
 from trimaran_parts.maintenance.recent_entries import RecentEntries
 from trimaran_parts.maintenance.snapshots import SnapshotStreams
 from trimaran_parts.maintenance.store_port import StorePort
-from trimaran_support.journal import IS_ALONE_PATH, READ_PATH, SNAPSHOT_PATH, Link, Point, Query, Report, fingerprint
+from trimaran_support.journal import (
+    IS_ALONE_PATH,
+    READ_PATH,
+    SNAPSHOT_PATH,
+    WITNESS_PATH,
+    Link,
+    Point,
+    Query,
+    Report,
+    Witness,
+    fingerprint,
+)
 
 #: A read stops waiting at this size, and returns little more. Copying it takes a few milliseconds.
 READ_BYTES = 4 * 1024 * 1024
@@ -46,6 +57,7 @@ def serve_journal(pipeline: Pipeline, port: StorePort, check_state: Callable[[],
     journal = Journal(pipeline.member, port, check_state)
     pipeline.add(RpcSpec(READ_PATH, _parse, Access.ROOT, needs=_like_snapshot), journal.read)
     pipeline.add(RpcSpec(IS_ALONE_PATH, _parse, Access.ROOT, needs=_like_snapshot), journal.is_alone)
+    pipeline.add(RpcSpec(WITNESS_PATH, _parse, Access.ROOT, needs=_like_snapshot), journal.witness)
     pipeline.add(
         RpcSpec(SNAPSHOT_PATH, _parse, Access.ROOT, needs=_like_snapshot, server_streaming=True), journal.snapshot
     )
@@ -90,6 +102,14 @@ class Journal:
     def is_alone(self, call: ServedCall, _query: Query) -> None:
         call.reply(BoolValue(value=self._member.is_alone).SerializeToString())
 
+    def witness(self, call: ServedCall, query: Query) -> None:
+        member, after = self._member, query.after
+        link = self._link(after, Point(self._recent.last_index, member.store.revision, 0, 0))
+        is_dated = link is Link.GAP and after.made != 0 and member.machine.times.second_of(after.revision) == after.made
+        incarnations = sorted(each.incarnation for each in member.machine.members.all() if each.incarnation)
+        witness = Witness(link is Link.CONTINUES or is_dated, member.consensus is None, incarnations)
+        call.reply(BytesValue(value=witness.encode()).SerializeToString())
+
     def read(self, call: ServedCall, query: Query) -> None:
         run_for(call, self._read(call, query))
 
@@ -97,6 +117,8 @@ class Journal:
         member, after = self._member, query.after
         deadline = member.host.now() + query.wait_s
         while member.host.now() < deadline and self._recent.size_after(after.index) < READ_BYTES:
+            if member.store.revision > after.revision:
+                deadline = min(deadline, member.host.now() + query.linger_s)
             yield later(member, 0.0)  # at the next tick
         report: Report = yield from self._report(call, query)
         parts, block = self._recent.after(after.index, READ_BYTES) if report.link is Link.CONTINUES else ([], None)

@@ -21,7 +21,7 @@ from trimaran_parts.callers.calls import Caller, CallerCalls
 from trimaran_parts.tasks.opening import OpenedTask
 from trimaran_parts.tasks.reports import Reports
 from trimaran_parts.tasks.stalls import Stalls
-from trimaran_support.journal import IS_ALONE_PATH, READ_PATH, SNAPSHOT_PATH
+from trimaran_support.journal import IS_ALONE_PATH, READ_PATH, SNAPSHOT_PATH, WITNESS_PATH
 
 #: The delay before a restart doubles from the first to the longest. A run that lasts for STEADY_S resets it.
 FIRST_DELAY_S: Final = 0.25
@@ -60,7 +60,7 @@ class Runner:
             ConnectionAddress("in-process"),
             task_user=self.reports.user,
             # The operator has configured it to copy this member's data, and enabling auth must not end that.
-            paths_without_role=(IS_ALONE_PATH, READ_PATH, SNAPSHOT_PATH) if self.reads_log else (),
+            paths_without_role=(IS_ALONE_PATH, READ_PATH, SNAPSHOT_PATH, WITNESS_PATH) if self.reads_log else (),
             on_error=self.reports.call_failed,
         )
         self._stalls = stalls

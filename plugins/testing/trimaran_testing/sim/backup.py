@@ -23,7 +23,8 @@ from trimaran.state.machine import Machine
 from trimaran.state.mark import take_mark
 from trimaran_backup import trimaran_tasks
 from trimaran_backup.archiver import Archiver
-from trimaran_backup.catalog import Catalog, Finding, catalogs
+from trimaran_backup.catalog import Catalog, Finding, catalogs, is_archive
+from trimaran_backup.destination import listing
 from trimaran_backup.errors import ArchiveError
 from trimaran_backup.inspection import Inspector, no_progress
 from trimaran_backup.names import ArchiveFile
@@ -152,7 +153,7 @@ class Backup:
             raise Violation(EXACT, f"a point that the archive offers is refused: {error}") from error
 
     def _catalogs(self) -> list[Catalog]:
-        return catalogs(self._archive) if self._bucket.files else []
+        return catalogs(self._archive) if is_archive(listing(self._archive)) else []
 
     def _targets(self, catalog: Catalog, covered: Range) -> list[Target]:
         start, end, random = covered.start, covered.end, self._random

@@ -138,5 +138,8 @@ class SimulatedEnvironment(Environment):
     def in_background(self, work: Callable[[], None]) -> None:
         work()
 
+    def new_beat(self) -> int:
+        return self._host.random.getrandbits(32)
+
     def new_timeline_id(self) -> str:
         return self._host.random.randbytes(4).hex()

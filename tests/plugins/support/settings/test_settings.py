@@ -139,7 +139,7 @@ def test_no_setting_exists_in_one_form_only():
     # The first two are computed from several settings. `transports` holds objects, which only Python can give.
     # The first four follow from how the node is opened,
     # and the `keeps_` fields from whether a setting is given.
-    derived = {"is_embedded", "has_earlier_clients", "closed_second", "is_for_commands"}
+    derived = {"is_embedded", "has_earlier_clients", "closed_second", "is_for_commands", "write_gate"}
     derived |= {"keeps_history", "keeps_alarm", "keeps_version"}
     assert node_fields - targets == {"learner_policy", "plugin_options", "transports", *derived}
     assert PYTHON_ONLY - node_fields == {"config_file"}
@@ -165,6 +165,7 @@ def test_every_field_of_the_member_is_changed_by_one_setting():
         "is_embedded": [],
         "has_earlier_clients": [],
         "closed_second": [],
+        "write_gate": [],
         "keeps_version": [],
         "is_for_commands": [],
         "has_network": [],  # only by having no listener

@@ -2,6 +2,7 @@
 
 import re
 import time
+from contextlib import contextmanager
 from urllib.request import urlopen
 
 from click.testing import CliRunner
@@ -72,3 +73,19 @@ def restored(url, data_dir, *flags, **settings):
 
 def logged(caplog, event):
     return [record.getMessage() for record in caplog.records if f": {event} " in record.getMessage()]
+
+
+def remove_claims(url):
+    """Leave the archive as release 0.6 would have written it."""
+    for note in [path for kind in ("claim", "closed", "aside") for path in url.glob(f"{kind}-*")]:
+        note.unlink(missing_ok=True)
+
+
+@contextmanager
+def older_store(data_dir, url, **settings):
+    """A store that restores itself like one of release 0.6: it never waits for an owner, and leaves no claim."""
+    remove_claims(url)
+    cli("snapshot", "restore", url, "--data-dir", data_dir, "--if-needed")
+    with open_node_blocking(data_dir=data_dir, backup_url=str(url), **settings) as node:
+        yield node
+    remove_claims(url)

@@ -157,7 +157,7 @@ def test_files_expire_after_their_key_was_removed(tmp_path, url):
 def test_files_expire_while_every_upload_and_the_cleanup_fail(tmp_path, url, monkeypatch):
     base = with_old_snapshots(tmp_path, url)[-1]
     monkeypatch.setattr(directory, "RESERVE_BYTES", 2**60)
-    [folder] = url.iterdir()
+    [folder] = url.glob("0*")
     (folder / ".part-undeletable").mkdir()
     os.utime(folder / ".part-undeletable", (0, 0))
     with archiving(tmp_path / "data", url):
@@ -267,7 +267,7 @@ def test_only_a_directory_that_its_group_may_write_is_shared(tmp_path, url, mode
     url.chmod(mode)
     with archiving(tmp_path / "data", url):
         archived(url)
-    [folder] = url.iterdir()
+    [folder] = url.glob("0*")
     assert folder.stat().st_mode & 0o777 == expected
     assert {stat.S_IMODE(path.stat().st_mode) for path in folder.glob("[!.]*")} == {expected & 0o666}
 
@@ -281,7 +281,7 @@ def test_failure_to_share_is_reported_and_leaves_no_private_folder(url, monkeypa
     monkeypatch.setattr(type(url), "chmod", refuse)
     with pytest.raises(ArchiveError, match="cannot share"):
         directory.Directory(url / "history").make()
-    assert not list(url.iterdir())
+    assert not list(url.glob("0*"))
 
 
 def test_archive_continues_in_a_new_folder_if_the_last_belongs_to_another_user(tmp_path, url, monkeypatch, caplog):
@@ -298,7 +298,7 @@ def test_archive_continues_in_a_new_folder_if_the_last_belongs_to_another_user(t
     with archiving(tmp_path / "data", url) as node:
         node.put("k", b"v")
     assert logged(caplog, "backup_new_history")
-    assert restored(max(url.iterdir()), tmp_path / "restored")[0] == 2
+    assert restored(max(url.glob("0*")), tmp_path / "restored")[0] == 2
 
 
 def test_archive_moves_to_a_new_folder_after_a_copy_of_the_cluster_has_written_to_it(tmp_path, url):
@@ -311,10 +311,10 @@ def test_archive_moves_to_a_new_folder_after_a_copy_of_the_cluster_has_written_t
     write_file(catalog.folder, own._replace(end=own.end._replace(index=own.end.index - 1)), bytes(4), None)
     assert "two clusters" in cli("backup", "status", url, "--verify", exit_code=1).output
     with archiving(tmp_path / "data", url) as node:
-        wait_for("a new folder", lambda: len(list(url.iterdir())) == 2)
+        wait_for("a new folder", lambda: len(list(url.glob("0*"))) == 2)
         archived(url)
         state = observed(node)
-    assert restored(max(url.iterdir()), tmp_path / "restored") == state
+    assert restored(max(url.glob("0*")), tmp_path / "restored") == state
 
 
 def test_no_empty_period_is_reported_as_ambiguous():

@@ -1,6 +1,7 @@
 """Continuous backup to a real S3 server."""
 
 import os
+import re
 import uuid
 from contextlib import closing
 
@@ -73,7 +74,7 @@ def test_failed_uploads_are_repeated_without_a_gap(s3, tmp_path, url, monkeypatc
     faults, folders = ["drop"] * 3, set()
 
     def fault(method, path):
-        if method == "PUT":
+        if method == "PUT" and not re.search("/(claim|closed)-", path):
             folders.add(path.rpartition("/")[0])
         return faults.pop() if faults and method == "PUT" and failing in path else None
 
@@ -96,6 +97,29 @@ def test_retention_deletes_only_its_own_objects(s3, tmp_path, url):
             upload.commit()
         wait_for("an expiry", lambda: node.put("k", b"v") and catalog.files[0] not in newest_catalog(url).files)
     assert "notes.txt" in listing(catalog.folder)
+
+
+@pytest.mark.parametrize("calculation", ["when_supported", "when_required"])
+def test_multipart_upload_declares_the_checksum_that_its_parts_have(url, monkeypatch, calculation):
+    def note(request, **_):
+        headers = {name.lower() for name in request.headers}
+        sent.append(bool(headers & {"x-amz-checksum-algorithm", "x-amz-sdk-checksum-algorithm"}))
+
+    def noting_client(silence_s, new_client=s3_destination.new_client):
+        (client := new_client(silence_s)).meta.events.register("before-send.s3", note)
+        return client
+
+    sent, data = [], os.urandom(6 << 20)
+    monkeypatch.setenv("AWS_REQUEST_CHECKSUM_CALCULATION", calculation)
+    monkeypatch.setattr(s3_destination, "PART_BYTES", PART_BYTES)
+    monkeypatch.setattr(s3_destination, "new_client", noting_client)
+    with closing((folder := open_destination(url)).create("file")) as upload:
+        upload.write(data)
+        upload.write(b"")
+        upload.commit()
+    assert sent[:3] == [calculation == "when_supported"] * 3
+    with closing(folder.open("file")) as download:
+        assert download.read(len(data)) == data
 
 
 def test_abandoned_upload_leaves_no_parts(s3, url):

@@ -7,16 +7,16 @@ import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
+from functools import partial
 from unittest.mock import Mock
 
 import pytest
 
 from tests import servers
-from tests.plugins.tasks.backup.live import archived, cli, newest_catalog
+from tests.plugins.tasks.backup.live import archived, cli, newest_catalog, older_store
 from tests.system.cluster.harness import wait_for
 from trimaran import ConfigError, StorageError, StoreConflictError, open_node_blocking, open_store_blocking
-from trimaran_backup import archiver, starting
-from trimaran_backup.errors import ArchiveError
+from trimaran_backup import archiver, ownership, standby, starting
 from trimaran_host.shared.run_directory import RunDirectory
 from trimaran_host.shared.terms import Terms
 
@@ -25,8 +25,16 @@ from trimaran_host.shared.terms import Terms
 def settings(tmp_path, monkeypatch):
     monkeypatch.setattr(archiver, "STOP_S", 200.0)
     monkeypatch.setattr(starting, "_LISTING_S", 200.0)
+    monkeypatch.setattr(starting, "_FIRST_LOOK_S", 200.0)
+    monkeypatch.setattr(ownership, "SILENCE_S", 0.2)
+    monkeypatch.setattr(standby, "POLL_S", 0.05)
     monkeypatch.chdir(tmp_path)
     return {"data_dir": "box/data", "backup_url": "backup", "backup_restore": True}
+
+
+@pytest.fixture
+def older(tmp_path):
+    return partial(older_store, url=tmp_path / "backup")
 
 
 def container(settings, **changed):
@@ -88,15 +96,14 @@ def serve(folder, *flags):
 
 
 @pytest.mark.parametrize("is_a_programs", [True, False])
-def test_server_makes_the_same_check_and_can_adopt_the_store(settings, tmp_path, is_a_programs):
+def test_server_makes_the_same_check(settings, tmp_path, is_a_programs):
     backup = ["--backup-url", str(tmp_path / "backup")]
     container(settings)
     open_node_blocking(data_dir="data").close() if is_a_programs else serve(tmp_path)
     with pytest.raises(servers.ServerFailedError, match="was created without a backup"):
         serve(tmp_path, *backup, "--backup-restore")
     assert container(settings) == 2
-    serve(tmp_path, *backup)
-    serve(tmp_path, *backup, "--backup-restore")
+    serve(tmp_path, "--backup-url", str(tmp_path / "another"), "--backup-restore")
 
 
 def test_server_keeps_a_store_that_a_server_of_an_earlier_release_has_backed_up(settings, tmp_path):
@@ -110,15 +117,15 @@ def test_server_keeps_a_store_that_a_server_of_an_earlier_release_has_backed_up(
 
 @pytest.mark.long
 @pytest.mark.parametrize("is_read_only", [True, False])
-def test_one_off_container_does_not_hide_the_writes_of_the_running_one(settings, tmp_path, is_read_only):
+def test_older_one_off_container_does_not_hide_the_writes_of_the_running_one(settings, older, tmp_path, is_read_only):
     def wait_for_later_second():
         now = time.time()
         wait_for("a later second", lambda: time.time() > now + 2 or None)
 
-    with open_node_blocking(**settings | {"data_dir": "site", "backup_interval": "0.2s"}) as site:
+    with older("site", backup_interval="0.2s") as site:
         site.increment("runs")
         archived(tmp_path / "backup")
-        with open_node_blocking(**settings | {"data_dir": "one-off"}) as other:
+        with older("one-off") as other:
             site.increment("runs")
             if not is_read_only:
                 other.put("k", b"its own")
@@ -193,10 +200,11 @@ def test_container_with_a_wrong_clock_loses_no_write(settings, offset):
     assert [container(settings), container(settings)] == [3, 4]
 
 
-def test_old_container_that_has_outlived_its_replacement_is_not_ignored(settings, tmp_path):
-    with open_node_blocking(**settings | {"data_dir": "old", "backup_interval": "0.2s"}) as old:
+def test_older_container_that_has_outlived_its_replacement_is_not_ignored(settings, older, tmp_path):
+    with older("old", backup_interval="0.2s") as old:
         archived(tmp_path / "backup")
-        container(settings)
+        with older("new") as new:
+            new.increment("runs")
         ended = newest_catalog(tmp_path / "backup").tip.second
         wait_for("a later second", lambda: time.time() > ended + 2 or None)
         old.put("k", b"later")
@@ -260,34 +268,34 @@ def test_workers_repeat_a_killed_restore(settings, renamed):
         assert sorted(pool.map(worker, range(3))) == [2, 3, 4]
 
 
-def test_unchanged_copies_are_skipped_even_if_they_end_last(settings, tmp_path):
+def test_older_unchanged_copies_are_skipped_even_if_they_end_last(settings, older, tmp_path):
     container(settings)
-    with open_node_blocking(**settings | {"data_dir": "site"}) as site:
+    with older("site") as site:
         wait_for("its snapshot", lambda: list(tmp_path.glob("backup/002-*/*-snapshot-*")) or None)
-        open_node_blocking(**settings | {"data_dir": "copy"}).close()
-        with open_node_blocking(**settings | {"data_dir": "copy of the copy"}):
+        with older("copy"):
+            pass
+        with older("copy of the copy"):
             site.increment("runs")
             site.close()
     assert [container(settings), container(settings)] == [3, 4]
 
 
-def test_overlapping_deployment_reports_the_writes_that_it_has_lost(settings, tmp_path, caplog):
-    with open_node_blocking(**settings | {"data_dir": "old"}) as old:
+def test_older_overlapping_deployment_reports_the_writes_that_it_has_lost(settings, older, tmp_path, caplog):
+    with older("old") as old:
         archived(tmp_path / "backup")
-        with open_node_blocking(**settings | {"data_dir": "new"}) as new:
+        with older("new") as new:
             old.put("k", b"lost")
             old.close()
             new.increment("runs")
     assert (container(settings), "two stores ran" in caplog.text) == (2, True)
 
 
-def test_store_starts_although_its_origin_and_its_backup_cannot_be_recorded(settings, monkeypatch, caplog):
+def test_store_starts_although_its_backup_cannot_be_recorded(settings, monkeypatch, caplog):
     container(settings)
     with monkeypatch.context() as patched:
-        patched.setattr("trimaran_backup.latest.write_note", Mock(side_effect=ArchiveError("the bucket is full")))
         patched.setattr("trimaran_host.starting.sequence.replace_file", Mock(side_effect=OSError("the disk is full")))
         assert container(settings) == 2
-    assert ("the bucket is full" in caplog.text, "the disk is full" in caplog.text) == (True, True)
+    assert "the disk is full" in caplog.text
     assert container(settings) == 3
 
 
@@ -309,14 +317,16 @@ def test_worker_does_not_join_a_store_that_was_not_restored(settings):
 
 @pytest.mark.long
 @pytest.mark.parametrize("is_copied", [False, True], ids=["it ends last", "an idle copy of it ends last"])
-def test_one_off_container_with_few_writes_does_not_supersede_the_running_one(settings, tmp_path, is_copied):
-    with ExitStack() as stack, open_node_blocking(**settings | {"data_dir": "site"}) as site:
+def test_older_one_off_container_with_few_writes_does_not_supersede_the_running_one(
+    settings, older, tmp_path, is_copied
+):
+    with ExitStack() as stack, older("site") as site:
         archived(tmp_path / "backup")
-        other = stack.enter_context(open_node_blocking(**settings | {"data_dir": "one-off"}))
+        other = stack.enter_context(older("one-off"))
         other.put("k", b"as if a key had expired")
         if is_copied:
             other.close()
-            stack.enter_context(open_node_blocking(**settings | {"data_dir": "copy"}))
+            stack.enter_context(older("copy"))
             now = time.time()
             wait_for("a later second", lambda: time.time() > now + 2 or None)
         site.increment("runs"), site.increment("runs")

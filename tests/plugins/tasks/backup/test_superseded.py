@@ -6,11 +6,11 @@ from itertools import count
 import pytest
 import trio
 
-from tests.plugins.tasks.backup.live import cli, logged
+from tests.plugins.tasks.backup.live import cli, logged, older_store
 from tests.system.cluster.harness import wait_for
 from trimaran import open_node_blocking
 from trimaran.runtime.base.host import TrioHost
-from trimaran_backup import archiver, reviews
+from trimaran_backup import archiver, ownership, reviews
 from trimaran_backup.directory import Directory
 from trimaran_backup.errors import ArchiveError
 
@@ -69,20 +69,31 @@ def test_wrong_clock_expires_no_folder(containers, days):
 
 
 def test_folders_with_other_writes_stay(containers, short_runs):
-    with containers.open() as unrelated:
+    containers.run([0], "old")
+    with containers.open("unrelated", backup_restore=False) as unrelated:
         unrelated.put("k", b"of another store")
-    with containers.open("old", backup_restore=False, initial_cluster_token="other") as old:
-        old.put("k", b"restored")
     containers.run([0])
-    with containers.open("old") as old:
+    with containers.open("old", backup_restore=False) as old:
         old.put("k", b"left behind")
     containers.run(range(1, 11))
     assert containers.folders() == [1, 2, *range(5, 14)]
+    assert len(list(containers.url.glob("c*"))) == 11, "a claim for each folder, and one close note"
+
+
+def test_successor_expires_a_folder_by_the_longer_retention(containers, short_runs):
+    containers.settings = {"backup_retention": "90d"}
+    containers.run([0])
+    containers.settings = {}
+    containers.run(range(1, 13))
+    assert containers.folders()[0] == 1
+    containers.run(range(22, 140, 13))
+    assert containers.folders()[0] > 1
 
 
 def test_running_encrypted_store_deletes_its_ancestors_and_copies(containers, tmp_path):
     cli("encryption", "add-key", key_file := str(tmp_path / "data.key"))
     containers.settings = {"wrappers": "encrypted", "plugin_options": {"wrapper.encrypted": {"key_file": key_file}}}
+    containers.settings["backup_retention"] = "0.5s"
     containers.run([0])
     never_started = next(containers.url.glob("001-*")).name[-8:]
     (containers.url / f"restored-1-from-{never_started}-r2-t5").touch()
@@ -90,7 +101,7 @@ def test_running_encrypted_store_deletes_its_ancestors_and_copies(containers, tm
     containers.run([0], writes=False)
     containers.day = 1
     with containers.open("site", backup_retention="0.5s", backup_snapshot_interval="0.2s", backup_interval="0.1s"):
-        wait_for("the expiry", lambda: (containers.folders(), containers.record_count()) == ([2], 1))
+        wait_for("the expiry", lambda: (containers.folders(), containers.record_count()) == ([4], 1))
     assert containers.run([1]) == 3
 
 
@@ -131,14 +142,17 @@ def test_container_killed_before_its_snapshot_blocks_neither_restores_nor_the_ex
     assert containers.folders()[0] > 2
 
 
-def test_folder_stays_while_it_shows_that_a_later_copy_is_outdated(containers, short_runs):
-    containers.run([0], "old")
-    containers.run([0], "copy", writes=False)
-    containers.run([0], "old")
-    containers.run([0], "site")
+def test_folder_stays_while_it_shows_that_an_older_releases_copy_is_outdated(containers, short_runs, monkeypatch):
+    def run_older(name, *, writes):
+        with older_store(containers.path / name, containers.url) as node:
+            node.increment("runs") if writes else node.get("runs")
+
+    monkeypatch.setattr(ownership, "SILENCE_S", 0.1)
+    for name in ("old", "copy", "old", "site"):
+        run_older(name, writes=name != "copy")
     copy = next(containers.url.glob("002-*"))
     copy.rename(copy.with_name("004" + copy.name[3:]))  # as if it had started long after its restore
-    for day in range(1, 11):
-        containers.run([day], "site")
-        containers.run([day], "copy", writes=False)
+    for containers.day in range(1, 11):
+        run_older("site", writes=True)
+        run_older("copy", writes=False)
     assert containers.run([10], writes=False) == 13

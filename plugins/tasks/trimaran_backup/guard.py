@@ -1,0 +1,40 @@
+"""What every start does for a directory that has had a backup, whatever its settings. Importing it is quick."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from trimaran.hooks.log import Logger
+from trimaran.hooks.storage import StorageError
+from trimaran.node import NodeConfig, WriteGate
+from trimaran_backup.swapping import finish_swap
+from trimaran_backup.tenure import State, read_tenure, write_tenure
+
+
+def after_swap(config: NodeConfig, log: Logger) -> None:
+    """Put newer data in place, if it has been restored beside the store. Raises StorageError."""
+    try:
+        if aside := finish_swap(config.data_dir):
+            reason = f"the store in {config.data_dir} was behind its backup, and has been replaced by that"
+            log.warning(
+                "backup_set_aside",
+                reason=reason,
+                next_step=f"its data is in {aside}: delete that when you no longer need it",
+            )
+    except OSError as error:
+        raise StorageError(f"cannot replace the store in {config.data_dir} by its restored backup: {error}") from error
+
+
+def without_restore(config: NodeConfig) -> NodeConfig:
+    """A process that omits `backup_restore` must not accept the writes of a standby's clients. Raises StorageError."""
+    tenure, gate = read_tenure(config.data_dir), WriteGate()
+    if tenure is None or tenure.state not in (State.STANDBY, State.DISPLACED):
+        return config
+    if not config.has_earlier_clients:
+        write_tenure(
+            config.data_dir, tenure._replace(state=State.CANDIDATE) if tenure.state is State.STANDBY else tenure
+        )
+        return config
+    reason = "another store owns its backup, and this host has no backup_restore. Stop all processes that have it open"
+    gate.pause(reason) if tenure.state is State.STANDBY else gate.refuse(reason)
+    return replace(config, write_gate=gate)

@@ -1,0 +1,42 @@
+"""The part of the task that keeps a store's claim: it writes the heartbeat, and looks for a newer claim.
+
+The two loops wait for no upload, because a standby takes a slow one for the owner's death otherwise.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+
+import trio
+
+from trimaran_backup import ownership
+from trimaran_backup.run import Failures, Run
+
+
+async def beat(run: Run) -> None:
+    """Repeat the head whenever the uploads have not replaced it in time. Runs until it is cancelled."""
+    failures = Failures(run, "heartbeat")
+    while True:
+        began = trio.current_time()
+        if began >= run.head_at + ownership.HEARTBEAT_S:
+            with failures.counted():
+                await run.in_thread(partial(run.heads.repeat, run.environment.new_beat()))
+            run.head_at = max(run.head_at, began)
+        await trio.sleep_until(run.head_at + ownership.HEARTBEAT_S)
+
+
+async def watch(run: Run) -> None:
+    """Runs until it is cancelled. Only a store that must stop for a newer claim, or waits to claim, looks often."""
+    failures = Failures(run, "claim")
+    await run.has_folder.wait()
+    while True:
+        with failures.counted():
+            await settle(run)
+        is_urgent = failures.count or run.ownership.gate is not None or run.ownership.may_claim
+        await trio.sleep(ownership.HEARTBEAT_S * (1 if is_urgent else 60))
+
+
+async def settle(run: Run, unix_time: float = 0.0) -> None:
+    if run.ownership.gate is not None and not await run.is_alone():  # the store has grown into a cluster
+        run.ownership.gate = None
+    await run.in_thread(partial(run.ownership.settle, trio.current_time(), unix_time))

@@ -1,0 +1,21 @@
+"""What the backup knows about the program that runs its node. Importing it is quick."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+
+
+@dataclass(slots=True)
+class Launcher:
+    """Attributes:
+    restart: stops the node, because its next start has newer data. None if the node cannot be restarted.
+    swaps: its clients outlast that restart, so the newer data is restored beforehand.
+    is_handing_over: whether another node will continue in the same directory after this one's stop. It may block.
+    upload_now: set by the running task. Call it on the node's thread.
+    """
+
+    restart: Callable[[], None] | None = None
+    swaps: bool = False
+    is_handing_over: Callable[[], bool] = lambda: False
+    upload_now: Callable[[], None] = lambda: None

@@ -1,0 +1,284 @@
+"""Which store owns an archive: claims it, notices a newer claim, and leaves a note at a clean close.
+
+A store claims by writing its note, and listing again: it withdraws if it sees a rival. That needs no conditional write, which
+several S3 services lack or mishandle. The owner's heartbeat is the head of its folder.
+Invariants: of two concurrent claims at most one succeeds. No store claims while it hears the heartbeat of another, nor over
+writes that it lacks, unless a person has restored an earlier point. All methods block, and raise ArchiveError or StorageError.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable
+from contextlib import suppress
+from enum import Enum, auto
+from typing import Final, NamedTuple
+
+from trimaran.hooks.log import Logger
+from trimaran.node import WriteGate
+from trimaran_backup.claims import Claim, Root, aside_note
+from trimaran_backup.destination import Destination, listing
+from trimaran_backup.errors import ArchiveError, ForbiddenError
+from trimaran_backup.files import read_head, write_note
+from trimaran_backup.latest import History, latest_history
+from trimaran_backup.names import ArchiveFile
+from trimaran_backup.tenure import Source, State, Tenure
+
+#: The longest time between two heartbeats, and the silence after which the owner counts as dead.
+HEARTBEAT_S = 8.0
+SILENCE_S = 20.0
+#: A longer time between two looks was a pause of this process, or of the archive.
+_GAP_S_MAX: Final = 10.0
+#: Stores of an older release make no claim, so the heartbeats of this many of their newest folders are watched.
+_WATCHED_MAX: Final = 16
+DISPLACED: Final = (
+    "another store has taken over the backup {}. Stop all processes that have this store open; its next start moves its "
+    "data aside, and restores the newer data"
+)
+
+
+class Verdict(Enum):
+    CLAIMED = auto()
+    WAITING = auto()  # for the owner to close or fall silent, or after a rival's claim
+    OUTDATED = auto()  # the archive is free, but has newer data
+    UNWRITABLE = auto()  # it is free, but refuses the claim
+
+
+class _Owner(NamedTuple):
+    """`pulse` changes with each heartbeat and each claim."""
+
+    folder: str
+    pulse: str
+    has_closed: bool
+    second: int
+
+
+def _heartbeat(folder: Destination) -> ArchiveFile | None:
+    with suppress(ForbiddenError):  # a member that runs as another user
+        return read_head(folder)
+    return None
+
+
+class Ownership:
+    """`save` stores the tenure durably. Only a lone store with `backup_restore` has a gate, and is ever stopped."""
+
+    def __init__(
+        self,
+        destination: Destination,
+        tenure: Tenure,
+        save: Callable[[Tenure], None],
+        log: Logger,
+        gate: WriteGate | None = None,
+    ) -> None:
+        self.destination, self.tenure, self.gate = destination, tenure, gate
+        self._save, self._log = save, log
+        #: Whether it had the last claim at the last look.
+        self.is_current = False
+        #: The owner's folder, and the error of the last claim.
+        self.owner, self.problem = str(destination), ""
+        #: After OUTDATED: the history that is newer.
+        self.newer: History | None = None
+        self._pulse: str | None = None
+        self._silent_s = self._seen_at = 0.0
+        self._has_warned = False
+        self._lock = threading.RLock()
+
+    def update(self, **changes: object) -> None:
+        with self._lock:
+            tenure = self.tenure._replace(**changes)  # type: ignore[arg-type]
+            if tenure != self.tenure:
+                self._save(tenure)
+                self.tenure = tenure
+
+    def look(self) -> Root:
+        return Root(listing(self.destination))
+
+    # A store that has not claimed yet.
+
+    def contend(self, now: float, unix_time: float = 0.0) -> Verdict:
+        """Claim the archive if it is free. With `unix_time`, an old date counts as silence."""
+        with self._lock:
+            pulse, self._pulse = self._pulse, None  # a failed look restarts the count
+            owner = self._owner(root := self.look())
+            waited_s = self._silent_s + min(now - self._seen_at, _GAP_S_MAX) if owner.pulse == pulse else 0.0
+            self.owner, self._pulse, self._silent_s, self._seen_at = owner.folder, owner.pulse, waited_s, now
+            is_silent = (
+                waited_s >= SILENCE_S or owner.pulse == self.tenure.silent or unix_time > owner.second + SILENCE_S
+            )
+            if not (owner.has_closed or is_silent):
+                return Verdict.WAITING
+            if self.is_outdated(root):
+                return Verdict.OUTDATED
+            try:
+                is_won = self._claim(root, lambda: self._owner(root).pulse == owner.pulse)
+            except ArchiveError as error:
+                self.problem = str(error)
+                return Verdict.UNWRITABLE
+            return Verdict.CLAIMED if is_won else Verdict.WAITING
+
+    @property
+    def may_upload(self) -> bool:
+        """A store that has never accepted a write since its restore has nothing to archive."""
+        if self.gate is None:
+            return self.tenure.state is not State.STANDBY
+        return self.gate.is_open or (self.gate.is_refusing and self.tenure.has_served)
+
+    @property
+    def may_claim(self) -> bool:
+        return self.tenure.state is State.CANDIDATE and not self._has_warned
+
+    @property
+    def pulse(self) -> str:
+        return self._pulse or ""
+
+    def _owner(self, root: Root) -> _Owner:
+        own = self.tenure.timeline_id
+        claim = next((each for each in reversed(root.claims) if each.timeline_id != own), None)
+        claimed = claim and root.folders.get(claim.timeline_id)
+        older = [each for each in root.after_last_claim()[-_WATCHED_MAX:] if each.id != own]
+        watched = [claimed, *older] if claimed else older
+        heads = [_heartbeat(self.destination.folder(str(each))) for each in watched]
+        seconds = [head.end.second for head in heads if head]
+        has_closed = not older and (claim is None or seconds == [root.closed.get(claim)])
+        folder = f"{self.destination}{watched[-1] if watched else claim or ''}"
+        return _Owner(folder, " ".join(map(str, [claim, *heads])), has_closed, max(seconds, default=2**63))
+
+    def is_outdated(self, root: Root) -> bool:
+        """A frozen store compares positions in the log, because leases and users have no revision."""
+        source = self.tenure.source
+        if source and source.is_rewind:
+            return False
+        history = self.newer = latest_history(self.destination, root, self._lost_writes, self.tenure.timeline_id)
+        if history is None or source is None:
+            return history is not None
+        is_same = history.tip.revision == source.revision and (self.gate is None or history.tip.index == source.index)
+        return not (is_same and history.timeline_id == source.timeline_id)
+
+    def _lost_writes(self, problem: str) -> None:
+        self._log.warning(
+            "backup_restore_problem", error=problem, next_step="check with `trimaran backup status --verify`"
+        )
+
+    def _claim(self, root: Root, is_still_free: Callable[[], bool] = lambda: True) -> bool:
+        claim = Claim(root.last_number + 1, self.tenure.timeline_id)
+        self.update(claim=max(claim.number, self.tenure.claim), is_closed=False)
+        self._announce_origin(root)
+        write_note(self.destination, str(claim), b"")
+        after = self.look()
+        if any(each.number >= claim.number and each != claim for each in after.claims) or not is_still_free():
+            self.destination.delete(str(claim))
+            return False
+        self.update(state=State.OWNER, claim=claim.number, silent="")
+        self.is_current = True
+        with suppress(ArchiveError):  # the next claim deletes them
+            for name in after.outdated_notes(claim):
+                self.destination.delete(name)
+        return True
+
+    def _announce_origin(self, root: Root) -> None:
+        if not root.names:
+            self.destination.make()
+        if (source := self.tenure.source) and source.note and source.note not in root.names:
+            write_note(self.destination, source.note, b"")
+
+    # A store that archives.
+
+    def adopt(self, timeline_id: str) -> None:
+        """Its log or its members have proved that this folder is its own."""
+        if timeline_id != self.tenure.timeline_id:
+            self.is_current = False
+            self.update(timeline_id=timeline_id, claim=0, source=None)
+
+    def leave_folder(self, root: Root, new_id: str) -> None:
+        """It cannot continue its folder. If that was current, the new one succeeds it like a restore by hand."""
+        old, state = self.tenure.timeline_id, self.tenure.state
+        was_current = [each.id for each in root.candidates()[-1:]] == [old]
+        self.is_current = False
+        source = Source(old, 0, 0, is_rewind=True) if was_current else None
+        self.update(timeline_id=new_id, state=state if state is State.DISPLACED else State.CANDIDATE, source=source)
+
+    def is_behind(self, root: Root) -> bool:
+        """Whether another store, or a later copy of this directory, has become current since this one was."""
+        own = self.tenure.timeline_id
+        if claim := root.claim_of(own):
+            known, noted = (self.tenure.claim, self.tenure.is_closed), (claim.number, claim in root.closed)
+            is_old_copy = self.gate is not None and self.tenure.claim > 0 and known < noted
+            if is_old_copy or claim.number < root.last_number:
+                return True
+        if [each.id for each in root.after_last_claim()] in ([], [own]):
+            return claim is None and not root.after_last_claim()
+        history = latest_history(self.destination, root, lambda _: None)
+        return history is not None and history.timeline_id != own
+
+    def reopen(self, root: Root) -> bool:
+        """For the current store: make sure that it has a claim that is not closed. False if there was a rival."""
+        with self._lock:
+            claim = root.claim_of(self.tenure.timeline_id)
+            if claim is None or claim in root.closed:
+                return self._claim(root)
+            self.update(state=State.OWNER, claim=claim.number, is_closed=False)
+            self.is_current = True
+            return True
+
+    def settle(self, now: float, unix_time: float = 0.0) -> None:
+        """Find out whether this store is current, and claim if it may. Call it before it begins a folder, and regularly."""
+        with self._lock:
+            root, tenure = self.look(), self.tenure
+            own, source = tenure.timeline_id, tenure.source
+            claim = root.claim_of(own)
+            if tenure.state is State.DISPLACED:
+                self._stay_aside(root)
+                self.step_down()
+            elif not root.has_other_stores(own) and not claim:
+                if not self._claim(root):
+                    self._stay_aside(root)
+            elif self.is_current and claim and claim.number == root.last_number <= tenure.claim:
+                return  # without the rules for older releases, which need further listings
+            elif claim or root.is_older_release(own):
+                self.step_down() if self.is_behind(root) else self.reopen(root)
+            elif source and source.timeline_id in root.folders and tenure.state is not State.OWNER:
+                verdict = self.contend(now, unix_time)
+                if verdict is not Verdict.CLAIMED:
+                    self._stay_aside(root)
+                if verdict is Verdict.OUTDATED:
+                    self.step_down()
+            else:
+                self._stay_aside(root)
+                self.step_down() if tenure.state is State.OWNER else self._warn()
+
+    def _stay_aside(self, root: Root) -> None:
+        own = self.tenure.timeline_id
+        if not (root.claim_of(own) or root.is_older_release(own) or root.is_aside(own)):
+            self._save(self.tenure)
+            self._announce_origin(root)
+            write_note(self.destination, aside_note(own), b"")
+
+    def step_down(self) -> None:
+        self.is_current = False
+        if self.gate is None:
+            self._warn()
+        elif not self.gate.is_refusing:
+            self.tenure = self.tenure._replace(has_served=True)
+            self.gate.refuse(reason := DISPLACED.format(self.destination))
+            self._log.error(
+                "backup_displaced", reason=reason, next_step="its last writes can be restored from its own folder"
+            )
+            self.update(state=State.DISPLACED)
+
+    def _warn(self) -> None:
+        if not self._has_warned:
+            self._has_warned = True
+            self._log.warning(
+                "backup_not_current",
+                reason=f"{self.destination} belongs to another store, so an automatic restore does not take this one's folder",
+                next_step="give each store its own URL. To make this one current, restore its folder by hand",
+            )
+
+    def close(self, folder: Destination) -> None:
+        """After the last upload. The note counts only while the head stays as it is now."""
+        with self._lock:
+            root, head = self.look(), read_head(folder)
+            if head and (claim := root.claim_of(self.tenure.timeline_id)) and claim.number == root.last_number:
+                self.update(claim=claim.number, is_closed=True)
+                self.is_current = False
+                write_note(self.destination, claim.closed_note(head.end.second), b"")

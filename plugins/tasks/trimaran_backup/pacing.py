@@ -1,0 +1,33 @@
+"""When changes are uploaded before their interval has ended. Pure.
+
+A container's host dies with its main process, often without a last upload. So a write is uploaded soon, while a budget lasts.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+#: The time from a write to its upload, in which further writes can join it.
+LINGER_S: Final = 0.5
+_BUDGET: Final = 5
+
+
+class Budget:
+    """Holds five uploads, and gains one in each interval."""
+
+    def __init__(self, interval_s: float, now: float) -> None:
+        self._interval_s = interval_s
+        self._left, self._at = float(_BUDGET), now
+
+    def _refill(self, now: float) -> None:
+        self._left, self._at = min(_BUDGET, self._left + (now - self._at) / self._interval_s), now
+
+    def linger_s(self, now: float) -> float:
+        """How long the next write waits for its upload."""
+        self._refill(now)
+        return max(LINGER_S, (1 - self._left) * self._interval_s)
+
+    def spend(self, now: float) -> None:
+        """The regular uploads count too, so a busy store makes no additional ones."""
+        self._refill(now)
+        self._left = max(0.0, self._left - 1)

@@ -1,0 +1,61 @@
+"""Compares an existing store with its archive, before it starts with `backup_restore`. Blocks."""
+
+from __future__ import annotations
+
+import random
+import time
+from typing import Final
+
+from trimaran_backup.claims import Root
+from trimaran_backup.latest import latest_history
+from trimaran_backup.ownership import Ownership
+from trimaran_backup.tenure import State
+
+_REOPENINGS_MAX: Final = 4
+RETRY_S = 0.5
+
+
+class UnrelatedError(Exception):
+    """The archive must neither replace this store, nor be superseded by it. The text says what the archive has."""
+
+
+def is_behind(ownership: Ownership, older_cluster_id: int | None = None) -> bool:
+    """Whether the archive must replace the store. The current one renews its claim instead.
+
+    `older_cluster_id` is that of a directory without a tenure. Raises UnrelatedError, ArchiveError, StorageError.
+    """
+    for _ in range(_REOPENINGS_MAX):
+        root, tenure = ownership.look(), ownership.tenure
+        claim = root.claim_of(tenure.timeline_id)
+        if not (claim or root.has_other_stores(tenure.timeline_id)):
+            return False
+        if older_cluster_id is not None:
+            return _is_older_store_behind(ownership, root, older_cluster_id)
+        if tenure.state is State.STANDBY or not (claim or root.is_older_release(tenure.timeline_id)):
+            return _is_candidate_behind(ownership, root)
+        if ownership.is_behind(root):
+            return True
+        if ownership.reopen(root):
+            return False
+        time.sleep(RETRY_S * random.random())  # noqa: S311  # rivals must not stay in step
+    return False
+
+
+def _is_candidate_behind(ownership: Ownership, root: Root) -> bool:
+    tenure = ownership.tenure
+    is_restored = tenure.state is State.CANDIDATE and tenure.source and tenure.source.timeline_id in root.folders
+    if not (tenure.state is State.STANDBY or is_restored):
+        raise UnrelatedError("has another store's backup")
+    is_outdated = ownership.is_outdated(root)
+    if is_outdated and root.is_aside(tenure.timeline_id):
+        raise UnrelatedError("has writes that this store lacks, and the reverse")
+    return is_outdated
+
+
+def _is_older_store_behind(ownership: Ownership, root: Root, cluster_id: int) -> bool:
+    """Only its log can prove that a folder is its own, once the task runs."""
+    own = [each.id for each in root.folders.values() if each.cluster_id == cluster_id]
+    if not own and cluster_id not in root.restores:
+        raise UnrelatedError("has another store's backup")
+    history = latest_history(ownership.destination, root, lambda _: None)
+    return history is not None and history.timeline_id not in own

@@ -1,0 +1,131 @@
+"""A store that has started beside a live owner: it serves the restored point, and changes nothing until it may claim.
+
+the archive                                  the standby
+has a live owner, or does not answer         waits, for at most five minutes
+is free, and has nothing newer               claims it, and continues in place
+is free, and has newer data                  is restarted with that, or refuses writes if it cannot be
+is free, but refuses the claim repeatedly    continues without one: a full archive must not prevent a start
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable
+from functools import partial
+from typing import Final, TypeVar
+
+import trio
+
+from trimaran.hooks.log import Logger
+from trimaran.hooks.storage import StorageError
+from trimaran.node import ConfigError, WriteGate
+from trimaran_backup.errors import ArchiveError
+from trimaran_backup.latest import History
+from trimaran_backup.launcher import Launcher
+from trimaran_backup.ownership import Ownership, Verdict
+from trimaran_backup.tenure import State
+
+T = TypeVar("T")
+
+POLL_S = 0.5
+#: So that a forgotten shell cannot take production's place.
+LIMIT_S = 300.0
+_CLAIMS_MAX: Final = 3
+_REMEDIES: Final = (
+    "Stop the owner to continue here. For a copy, use `trimaran snapshot restore` without backup_url; for several "
+    "replicas, use PostgreSQL or a cluster"
+)
+
+
+def standby_reason(owner: object) -> str:
+    return f"this store is a standby, because another one owns the backup {owner}. {_REMEDIES}"
+
+
+class Standby:
+    """`restore_beside` blocks, and prepares the swap (swapping.py). `decided` is set after the first look."""
+
+    def __init__(
+        self, ownership: Ownership, launcher: Launcher, restore_beside: Callable[[History], None], log: Logger
+    ) -> None:
+        assert ownership.gate is not None
+        self._ownership, self._launcher, self._restore_beside, self._log = ownership, launcher, restore_beside, log
+        self._gate: WriteGate = ownership.gate
+        self._failed_claims, self._has_warned = 0, False
+        self.decided = trio.Event()
+
+    async def run(self) -> None:
+        """Returns once the store has stopped being a standby."""
+        ends_at = trio.current_time() + LIMIT_S
+        try:
+            while trio.current_time() < ends_at:
+                if await self._has_ended():
+                    return
+                if not self._failed_claims:
+                    self._warn()
+                await trio.sleep(POLL_S * random.uniform(0.5, 1.0))  # noqa: S311  # rivals must not stay in step
+            await self._give_up(f"it has been a standby of {self._ownership.owner} for {LIMIT_S:g} s")
+        finally:
+            self.decided.set()
+
+    async def _has_ended(self) -> bool:
+        ownership = self._ownership
+        try:
+            verdict = await _in_thread(partial(ownership.contend, trio.current_time()))
+            self._failed_claims = self._failed_claims + 1 if verdict is Verdict.UNWRITABLE else 0
+            if verdict is Verdict.OUTDATED:
+                await self._catch_up()
+            elif self._failed_claims == _CLAIMS_MAX:
+                await _in_thread(partial(ownership.update, state=State.CANDIDATE))
+                self._log.warning(
+                    "backup_not_claimed", error=ownership.problem, next_step="make the destination writable"
+                )
+                self._gate.open()
+            elif verdict is Verdict.CLAIMED:
+                self._log.info("backup_claimed", url=str(ownership.destination))
+                self._gate.open()
+            else:
+                self._gate.pause(standby_reason(ownership.owner))
+                return False
+        except (ArchiveError, StorageError, ConfigError) as error:
+            self._gate.pause(f"this store is a standby, and cannot take over the backup: {error}")
+            self._failed_claims = 0
+            return False
+        return True
+
+    def _warn(self) -> None:
+        self.decided.set()
+        if not self._has_warned:
+            self._has_warned = True
+            self._log.warning(
+                "backup_standby", reason=self._gate.reason, next_step="its reads may be old, and its writes wait"
+            )
+
+    async def _catch_up(self) -> None:
+        ownership, launcher, history = self._ownership, self._launcher, self._ownership.newer
+        assert history is not None
+        source = ownership.tenure.source
+        is_continued = source is None or history.contains(source.timeline_id, source.revision)
+        if launcher.restart is None or ownership.tenure.state is not State.STANDBY or not is_continued:
+            await self._give_up(f"{history.folder} has other data than this store has restored")
+            return
+        self._gate.pause(f"this store is a standby, and is loading the last writes from {history.folder}")
+        if launcher.swaps:
+            await _in_thread(partial(self._restore_beside, history))
+        else:
+            await _in_thread(partial(ownership.update, silent=ownership.pulse))
+        self._log.info("backup_has_newer_data", folder=str(history.folder), revision=history.tip.revision)
+        launcher.restart()
+
+    async def _give_up(self, reason: str) -> None:
+        self._gate.refuse(f"{reason}. Stop all processes that have this store open, and start again")
+        self._log.error(
+            "backup_standby_ended", reason=reason, next_step="stop all processes of this store, and start again"
+        )
+        try:
+            await _in_thread(partial(self._ownership.update, state=State.DISPLACED))
+        except StorageError as error:
+            self._log.warning("settings_not_recorded", reason=str(error))
+
+
+async def _in_thread(work: Callable[[], T]) -> T:
+    return await trio.to_thread.run_sync(work, abandon_on_cancel=True)

@@ -1,0 +1,72 @@
+"""The file `trimaran.archive`: what a data directory knows about its place in an archive. Older releases ignore it."""
+
+from __future__ import annotations
+
+import json
+from enum import StrEnum
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from trimaran.disk.fsync import replace_file
+from trimaran.hooks.storage import StorageError
+
+FILE: Final = "trimaran.archive"
+
+
+class State(StrEnum):
+    CANDIDATE = "candidate"  # it has not claimed the archive, and may have writes of its own
+    STANDBY = "standby"  # it has exactly the restored revisions
+    OWNER = "owner"
+    DISPLACED = "displaced"  # another store is in charge, so this data is replaced once its clients have left
+
+
+class Source(NamedTuple):
+    """The restored point. It `is_rewind` if a person has chosen it over a newer one.
+
+    `note` is the name of an automatic restore's record (origins.py), which is written when the store begins its folder.
+    """
+
+    timeline_id: str
+    index: int  # type: ignore[assignment]  # Raft's term for it
+    revision: int
+    is_rewind: bool = False
+    note: str = ""
+
+
+class Tenure(NamedTuple):
+    """`timeline_id` is that of its folder, even before that exists.
+
+    `claim` and `is_closed` are saved before the archive gets their notes, so later notes are those of a copy.
+    `silent` is the owner's last heartbeat, if a standby has already waited for the next one in vain.
+    A displaced store `has_served` if it has accepted writes, which it still archives.
+    """
+
+    timeline_id: str
+    state: State = State.CANDIDATE
+    source: Source | None = None
+    claim: int = 0
+    is_closed: bool = False
+    silent: str = ""
+    has_served: bool = False
+
+
+def read_tenure(data_dir: Path) -> Tenure | None:
+    """None if there is none. Raises StorageError."""
+    try:
+        found = json.loads((data_dir / FILE).read_bytes())
+        source = found["source"] and Source(*found["source"])
+        return Tenure(*(found[name] for name in Tenure._fields))._replace(state=State(found["state"]), source=source)
+    except (FileNotFoundError, NotADirectoryError):
+        return None
+    except (OSError, ValueError, KeyError, TypeError) as error:
+        raise StorageError(
+            f"{data_dir / FILE} cannot be read ({error}): delete it, and the store finds its backup's folder by its log"
+        ) from error
+
+
+def write_tenure(data_dir: Path, tenure: Tenure) -> None:
+    """Raises StorageError."""
+    try:
+        replace_file(data_dir / FILE, json.dumps(tenure._asdict()).encode(), like=data_dir / "format")
+    except OSError as error:
+        raise StorageError(f"cannot write {data_dir / FILE}: {error}") from error

@@ -1,0 +1,355 @@
+"""Stores that overlap on one archive: the owner, its standbys, and a displaced owner."""
+
+import os
+import shutil
+import signal
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from unittest.mock import Mock
+
+import httpx
+import pytest
+
+import trimaran
+from tests import servers
+from tests.compatibility.released.released_build import package_path, released_build
+from tests.plugins.client.embedded.programs import DEADLINE_S
+from tests.plugins.client.shared.hosts import holding, hosts, replace_host, until
+from tests.plugins.tasks.backup.live import archived, cli, logged, newest_catalog
+from trimaran import StorageError, errors, open_node_blocking, open_store_blocking
+from trimaran_backup import archiver, keeper, ownership, standby, starting, swapping
+from trimaran_backup.about import read_about
+from trimaran_backup.directory import Directory
+from trimaran_backup.errors import ArchiveError
+from trimaran_backup.files import read_head
+from trimaran_backup.pacing import Budget
+
+AUTO = {"backup_url": "backup", "backup_restore": True}
+
+
+@pytest.fixture(autouse=True)
+def _in_folder(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(archiver, "STOP_S", 200.0)
+    monkeypatch.setattr(starting, "_LISTING_S", 200.0)
+    monkeypatch.setattr(starting, "_FIRST_LOOK_S", 200.0)
+    monkeypatch.setattr(ownership, "HEARTBEAT_S", 0.1)
+    monkeypatch.setattr(ownership, "SILENCE_S", 1e9)
+    monkeypatch.setattr(standby, "POLL_S", 0.05)
+
+
+def node(name, **settings):
+    return open_node_blocking(data_dir=name, **AUTO | settings)
+
+
+def run(name, **settings):
+    with node(name, **settings) as store:
+        return store.increment("runs")
+
+
+@contextmanager
+def cut_off(monkeypatch):
+    """The store that opens in the block neither beats nor looks at the archive, until the yielded event is set."""
+
+    def gated(function):
+        async def wait_first(run):
+            await run.in_thread(connected.wait)
+            await function(run)
+
+        return wait_first
+
+    connected = threading.Event()
+    with monkeypatch.context() as patched:
+        patched.setattr(keeper, "watch", gated(keeper.watch))
+        patched.setattr(keeper, "beat", gated(keeper.beat))
+        yield connected
+
+
+def test_standby_changes_nothing_and_continues_in_place_when_the_owner_closes(tmp_path, caplog):
+    with node("old") as old, ThreadPoolExecutor() as pool:
+        old.put("k", b"v")
+        archived("backup")
+        with node("new") as new:
+            assert (new.get("k").value, len(list(tmp_path.glob("backup/0*")))) == (b"v", 1)
+            with pytest.raises(errors.DeadlineExceeded, match=r"owns the backup .*backup/001-.*Stop the owner"):
+                new.using(timeout_s=0.2).put("never", b"")
+            write = pool.submit(new.put, "waiting", b"")
+            old.close()
+            write.result(DEADLINE_S)
+    assert len(logged(caplog, "backup_standby")) == 1
+    with node("third") as third:
+        assert [kv.name for kv in third.get_prefix("")] == ["k", "waiting"]
+
+
+def test_no_key_expires_in_a_standby(tmp_path):
+    with node("old") as old:
+        revision = old.put("k", b"v", ttl_s=4).revision
+        archived("backup")
+        with node("new") as new:
+            restored = new.get_prefix("").revision
+            until(lambda: old.get("k") is None)
+            assert new.get_prefix("").revision == restored >= revision
+            assert (new.get("k") is None) == (restored > revision)
+
+
+def test_node_with_outdated_data_keeps_refusing_until_its_next_start(caplog):
+    with node("old") as old:
+        archived("backup")
+        with node("new") as new:
+            old.increment("runs")
+            old.close()
+            with pytest.raises(errors.ApiError, match=r"writes are refused: .* has other data"):
+                new.put("k", b"")
+    assert (run("new"), len(logged(caplog, "backup_set_aside"))) == (2, 1)
+
+
+def test_standby_gives_up_after_its_limit_and_never_claims(tmp_path, monkeypatch):
+    monkeypatch.setattr(standby, "LIMIT_S", 0.2)
+    with node("old") as old, node("shell", listen_client_urls="http://127.0.0.1:0") as shell:
+        with pytest.raises(errors.ApiError, match="it has been a standby"):
+            shell.put("k", b"")
+        old.close()
+        for path in ("health", "readyz"):
+            assert httpx.get(f"{shell.client_urls[0]}/{path}", trust_env=False).status_code == 503
+        assert run("new") == 1
+
+
+def test_owner_that_was_cut_off_is_displaced_and_keeps_its_writes_restorable(tmp_path, monkeypatch, caplog):
+    with cut_off(monkeypatch) as connected:
+        old = node("old", backup_interval="1h")
+        lock = old.lock("jobs", ttl_s=2).__enter__()
+        until(lambda: (found := newest_catalog("backup")) and found.is_complete and found.tip.revision > 1)
+    monkeypatch.setattr(ownership, "SILENCE_S", 0.2)
+    with old, node("new") as new:
+        new.put("new", b"")
+        old.put("overlap", b"")
+        connected.set()
+        until(lambda: logged(caplog, "backup_displaced"))
+        with pytest.raises(errors.ApiError, match="another store has taken over"):
+            old.put("refused", b"")
+        until(lambda: lock.session.lost)
+    with node("third") as third:
+        assert [bool(third.get(key)) for key in ("new", "overlap")] == [True, False]
+    assert "two stores ran at the same time" in caplog.text
+    cli("snapshot", "restore", *tmp_path.glob("backup/001-*"), "--data-dir", "rescued")
+    with open_node_blocking(data_dir="rescued") as rescued:
+        assert rescued.get("overlap")
+
+
+@pytest.mark.parametrize("more", [{}, {"storage": "lmdb"}, {"wal_dir": "wal"}])
+@pytest.mark.parametrize("is_copy", [False, True])
+def test_directory_that_is_behind_moves_its_data_aside(tmp_path, caplog, more, is_copy):
+    run("blue", **more)
+    (tmp_path / "blue/notes.txt").touch()
+    if is_copy and "wal_dir" not in more:
+        shutil.copytree("blue", "green")
+    assert run("green", **more | ({"wal_dir": "other"} if "wal_dir" in more else {})) == 2
+    assert run("blue", **more) == 3
+    [aside] = tmp_path.glob("blue/set-aside/*")
+    assert (str(aside) in caplog.text, (tmp_path / "blue/notes.txt").exists()) == (True, True)
+    with open_node_blocking(data_dir=aside, storage=more.get("storage")) as earlier:
+        assert earlier.get("runs").value == b"1"
+
+
+def test_interrupted_swap_is_finished_by_any_start(tmp_path, monkeypatch):
+    def fail_at_last(source, target, listed, move=swapping._move):
+        for name in listed:
+            if not left.pop():
+                raise OSError("killed")
+            move(source, target, [name])
+
+    run("0")
+    for moves in range(1, 12, 2):
+        shutil.copytree("0", name := str(moves))
+        runs, left = run(f"other {moves}"), [False] + [True] * moves
+        with monkeypatch.context() as patched:
+            patched.setattr(swapping, "_move", fail_at_last)
+            try:
+                node(name).close()
+            except StorageError:
+                assert not left
+        with open_node_blocking(data_dir=name) as plain:
+            assert plain.get("runs").value == b"%d" % runs
+
+
+def test_owner_starts_while_its_archive_is_unreachable(monkeypatch):
+    run("data")
+    monkeypatch.setattr(Directory, "pages", Mock(side_effect=ArchiveError("unreachable")))
+    assert run("data") == 2
+
+
+def test_read_only_archive_does_not_prevent_a_start(monkeypatch, caplog):
+    run("old")
+    with monkeypatch.context() as patched:
+        patched.setattr(Directory, "create", Mock(side_effect=ArchiveError("the bucket is full")))
+        assert (run("new"), len(logged(caplog, "backup_not_claimed"))) == (2, 1)
+    assert [run("new"), run("third")] == [3, 4]
+
+
+def test_unrelated_store_gets_its_own_folder_and_never_becomes_current(caplog):
+    run("first")
+    assert run("job", backup_restore=False) == 1
+    assert logged(caplog, "backup_not_current")
+    with pytest.raises(StorageError, match="has another store's backup"):
+        run("job")
+    assert run("next") == 2
+    assert "has writes of another store" in caplog.text
+
+
+def test_folder_that_is_restored_by_hand_becomes_current(tmp_path):
+    run("first"), run("second")
+    with node("job", backup_restore=False) as job:
+        job.put("runs", b"10")
+    cli("snapshot", "restore", *tmp_path.glob("backup/003-*"), "--data-dir", "chosen")
+    assert [run("chosen", backup_restore=False), run("next")] == [11, 12]
+
+
+def test_latest_point_that_was_restored_by_hand_does_not_replace_later_writes():
+    run("old")
+    cli("snapshot", "restore", "backup", "--data-dir", "seeded")
+    assert [run("old"), run("seeded")] == [2, 3]
+
+
+@pytest.mark.parametrize("has_owner_written", [False, True])
+def test_store_without_backup_restore_claims_only_if_it_has_all_of_the_owners_writes(tmp_path, has_owner_written):
+    with node("old") as old:
+        old.increment("runs")
+        archived("backup")
+        cli("snapshot", "restore", "backup", "--data-dir", "new", "--if-needed")
+        with node("new", backup_restore=False) as new:
+            new.increment("runs")
+            until(lambda: list(tmp_path.glob("backup/aside-*")))
+            if has_owner_written:
+                old.put("k", b"")
+            old.close()
+    if has_owner_written:
+        with pytest.raises(StorageError, match="ran beside the owner"):
+            run("third")
+    else:
+        assert run("third") == 3
+
+
+def test_restarts_leave_one_claim(tmp_path):
+    assert [run("data") for _ in range(3)] == [1, 2, 3]
+    assert sorted(path.name[:8] for path in tmp_path.glob("backup/c*")) == ["claim-3-", "closed-3"]
+
+
+def test_process_that_omits_the_retention_gets_that_of_the_folder():
+    retentions = []
+    for given in ("90d", None, "1d"):
+        run("data", backup_retention=given)
+        retentions.append(read_about(newest_catalog("backup").folder).retention_s / 86400)
+    assert retentions == [90, 90, 1]
+
+
+def test_heartbeat_and_a_write_do_not_wait_for_a_long_interval():
+    with node("data", backup_interval="1h") as store:
+        folder = until(lambda: (found := newest_catalog("backup")) and found.is_complete and found.folder)
+        first = read_head(folder)
+        until(lambda: read_head(folder) != first)
+        revision = store.put("k", b"").revision
+        until(lambda: read_head(folder).end.revision == revision)
+
+
+def test_budget_allows_five_early_uploads_and_then_one_in_each_interval():
+    budget, now, waits = Budget(10, 0), 0, []
+    for _ in range(8):
+        waits.append(budget.linger_s(now))
+        budget.spend(now := now + waits[-1])
+    assert [round(each, 1) for each in waits] == [0.5] * 5 + [8.0, 10.0, 10.0]
+    assert budget.linger_s(now + 10) == 0.5
+
+
+@pytest.mark.long
+def test_client_that_leaves_causes_an_upload():
+    with open_store_blocking("data", backup_interval="1h", **AUTO) as store:
+        folder = until(lambda: (found := newest_catalog("backup")) and found.is_complete and found.folder)
+        with open_store_blocking("data", backup_interval="1h", **AUTO):
+            for _ in range(5):
+                revision = store.put("k", b"").revision
+                until(lambda revision=revision: read_head(folder).end.revision == revision)
+            revision = store.put("k", b"beyond the budget").revision
+        until(lambda: read_head(folder).end.revision == revision)
+
+
+@pytest.mark.long
+def test_host_swaps_in_the_owners_last_writes_and_its_clients_continue(tmp_path):
+    with open_store_blocking("old", **AUTO) as old, ThreadPoolExecutor() as pool:
+        old.put("k", b"1")
+        archived("backup")
+        with open_store_blocking("new", timeout_s=DEADLINE_S, **AUTO) as new, new.watch("k") as watch:
+            read = new.get("k")
+            with pytest.raises(errors.DeadlineExceeded, match="owns the backup"):
+                new.using(timeout_s=0.5).put("never", b"")
+            unchanged = [trimaran.Key("k").mod_revision == read.mod_revision]
+            stale = pool.submit(new.txn, compare=unchanged, success=[trimaran.Put("k", b"stale")])
+            replace_host(tmp_path / "old", signal.SIGTERM)
+            old.put("k", b"2")
+            assert not list(tmp_path.glob("backup/closed-*")), "a handover is no close"
+            old.close()
+            assert not stale.result()
+            assert (watch.next(DEADLINE_S).kv.value, new.get("k").value, len(hosts(tmp_path / "new"))) == (
+                b"2",
+                b"2",
+                2,
+            )
+    assert not list(tmp_path.glob("new/set-aside")) + list(tmp_path.glob("new/.unfinished*"))
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("settings", [AUTO, {}], ids=["the same settings", "a shell"])
+def test_store_stays_displaced_under_a_new_host_while_a_client_remains(tmp_path, monkeypatch, settings):
+    monkeypatch.setattr(ownership, "SILENCE_S", 0.2)
+    with open_store_blocking("old", **AUTO) as old:
+        old.increment("runs")
+        archived("backup")
+        with paused(hosts(tmp_path / "old")[-1]):
+            assert run("new") == 2
+        until(lambda: "displaced" in (tmp_path / "old/trimaran.archive").read_text())
+        with open_store_blocking("old", **settings) as other:
+            old.close()
+            replace_host(tmp_path / "old")
+            with pytest.raises(errors.ApiError, match="writes are refused"):
+                other.put("k", b"")
+    assert run("old") == 3
+
+
+@contextmanager
+def paused(pid):
+    os.kill(pid, signal.SIGSTOP)
+    try:
+        yield
+    finally:
+        os.kill(pid, signal.SIGCONT)
+
+
+def test_server_exits_if_the_owner_has_written_more_and_its_next_start_has_that(tmp_path):
+    server = servers.trimaran(tmp_path, "--backup-url", str(tmp_path / "backup"), "--backup-restore")
+    with node("old") as old:
+        archived("backup")
+        with servers.running(server):
+            old.increment("runs")
+            old.close()
+            assert server.process.wait(DEADLINE_S) == 1
+    with servers.running(server), trimaran.connect_blocking(server.url) as client:
+        assert client.increment("runs") == 2
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("has_volume", [False, True])
+def test_from_the_previous_release_and_back_and_up_again(tmp_path, monkeypatch, has_volume):
+    def run_older(name, expected):
+        program = f"with trimaran.open_node_blocking(data_dir={name!r}, **{AUTO}) as s: assert s.increment('runs') == {expected}"
+        with holding(program, tmp_path, older):
+            pass
+
+    monkeypatch.setattr(ownership, "SILENCE_S", 0.2)
+    older = ["env", f"PYTHONPATH={package_path(released_build(tmp_path / 'release', '74990f9'))}"]
+    disks = iter(["data"] * 9 if has_volume else map(str, range(9)))
+    run_older(next(disks), 1)
+    assert run(second := next(disks)) == 2
+    run_older(next(disks), 3)
+    assert [run(next(disks)), run(second)] == [4, 5]
+    run_older(next(disks), 6)
+    assert run("last") == 7
