@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -30,6 +30,7 @@ from trimaran_support.journal import Point
 #: How long the end of a run waits for its last upload, and how long `at_stop` may take (hooks/tasks.py).
 FLUSH_S = 2.0
 STOP_S = 10.0
+RETRY_PAUSES_S: Sequence[float] = (0.5, 1.0, 2.0, 4.0)
 _STANDBY_POLL_S: Final = 0.05
 _NO_POINT: Final = Point(0, 0, 0, 0)
 
@@ -69,7 +70,7 @@ class Archiver:
         return Run(client, *archive, self._log, self._memory, self._ownership, self._launcher)
 
     async def __call__(self, client: Client) -> None:
-        while not self._ownership.may_upload:  # noqa: ASYNC110  # another thread ends a standby
+        while self._ownership.is_frozen:  # noqa: ASYNC110  # another thread ends a standby
             await trio.sleep(_STANDBY_POLL_S)
         run = self._run = self._new_run(client)
         changes, is_denied = Changes(run), False
@@ -94,13 +95,13 @@ class Archiver:
 
     async def at_stop(self, client: Client, is_leader: bool) -> None:
         """Every member archives the writes that it has acknowledged. Only the leader begins a timeline or a snapshot."""
-        if not self._ownership.may_upload:
+        if self._ownership.is_frozen:
             return
         run = self._new_run(client)
         changes = Changes(run)
         ends_at, needs_review, position = trio.current_time() + STOP_S, False, None
         with self._last_attempt(STOP_S):
-            position = await changes.flush()
+            position = await self._flush_patiently(changes)
             if is_leader:
                 if position is None or position.timeline_id != self._memory.complete_id:
                     position = await changes.resume()
@@ -116,6 +117,14 @@ class Archiver:
                 if await run.is_alone():
                     await Reviews(run).make_up(position)
 
+    async def _flush_patiently(self, changes: Changes) -> Position | None:
+        """With `restore`, the directory may end with this process, so a failed upload is repeated."""
+        for pause_s in RETRY_PAUSES_S if self._options.restore else ():
+            with suppress(ArchiveError):
+                return await changes.flush()
+            await trio.sleep(pause_s)
+        return await changes.flush()
+
     async def _close(self, run: Run, position: Position) -> None:
         """A short run may have to claim only now. It cannot wait for a heartbeat, so the date of the last one counts."""
         if await run.is_alone():
@@ -129,7 +138,7 @@ class Archiver:
         self,
         limit_s: float,
         event: str = "backup_not_flushed",
-        next_step: str = "the next start or leader archives the rest",
+        next_step: str = "keep the data directory: its next start, or the next leader, archives the rest",
     ) -> Iterator[None]:
         problem = f"it took more than {limit_s:g} s"
         with trio.move_on_after(limit_s) as scope:

@@ -19,7 +19,7 @@ def after_swap(config: NodeConfig, log: Logger) -> None:
             log.warning(
                 "backup_set_aside",
                 reason=reason,
-                next_step=f"its data is in {aside}: delete that when you no longer need it",
+                next_step=f"its data is in {aside}, with any writes that it has never archived: check that before you delete it",
             )
     except OSError as error:
         raise StorageError(f"cannot replace the store in {config.data_dir} by its restored backup: {error}") from error
@@ -28,13 +28,12 @@ def after_swap(config: NodeConfig, log: Logger) -> None:
 def without_restore(config: NodeConfig) -> NodeConfig:
     """A process that omits `backup_restore` must not accept the writes of a standby's clients. Raises StorageError."""
     tenure, gate = read_tenure(config.data_dir), WriteGate()
-    if tenure is None or tenure.state not in (State.STANDBY, State.DISPLACED):
+    if tenure is None or not (tenure.has_given_up or tenure.state in (State.STANDBY, State.DISPLACED)):
         return config
     if not config.has_earlier_clients:
-        write_tenure(
-            config.data_dir, tenure._replace(state=State.CANDIDATE) if tenure.state is State.STANDBY else tenure
-        )
+        if tenure.state is State.STANDBY:
+            write_tenure(config.data_dir, tenure._replace(state=State.CANDIDATE))
         return config
     reason = "another store owns its backup, and this host has no backup_restore. Stop all processes that have it open"
-    gate.pause(reason) if tenure.state is State.STANDBY else gate.refuse(reason)
+    gate.pause(reason) if tenure.state is State.STANDBY and not tenure.has_given_up else gate.refuse(reason)
     return replace(config, write_gate=gate)

@@ -59,7 +59,7 @@ def latest_history(
         elif root.claim_of(history.timeline_id) or _is_latest(history, catalog.tip, histories, warn):
             found, revision = history._replace(tip=catalog.tip), catalog.tip.revision
     for each in skipped:
-        if each.tip.revision != revision if each.tip else HEAD in listing(each.folder):
+        if each.tip.revision != revision if each.tip else HEAD in listing(each.folder) and not read_head(each.folder):
             problem = f"{each.folder} has the newest writes, but no full snapshot"
             if found is None or not _was_just_begun(each):
                 raise ArchiveError(f"{problem}: to continue without them, move it away")
@@ -69,6 +69,17 @@ def latest_history(
     contained = contained_revisions(list(root.folders.values()), root.restores, timeline, revision)
     _check_left_behind(destination, root, timeline, contained, warn, own_id)
     return found._replace(contained={each.id: shared for each, shared in contained.items()})
+
+
+def starting_owner(destination: Destination, root: Root) -> str:
+    """The ID of the owner's folder if that may be about to get its first snapshot. A standby looks at it again later."""
+    for claim in root.claims[-1:]:
+        folder = root.folders.get(claim.timeline_id)
+        if folder and claim not in root.closed:
+            catalog = Catalog.read(destination.folder(str(folder)))
+            if catalog.tip is None or _was_just_begun(catalog):
+                return folder.id
+    return ""
 
 
 def _history(destination: Destination, root: Root, timeline: Timeline) -> History:
@@ -93,7 +104,8 @@ def _check_left_behind(
         shared = contained.get(each) or (history.origin.revision if history.origin and each in aside else 1)
         if (head := read_head(history.folder)) is None or head.end.revision <= shared:
             continue
-        if history.origin and each in aside:
+        is_copy = any(other.cluster_id == each.cluster_id for other in candidates)
+        if history.origin and each in aside and not is_copy:
             raise ArchiveError(
                 f"{history.folder} has writes of a store that ran beside the owner of {destination}{chosen}: move it away, "
                 "or restore it by hand to make it current"

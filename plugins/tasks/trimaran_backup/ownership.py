@@ -3,7 +3,7 @@
 A store claims by writing its note, and listing again: it withdraws if it sees a rival. That needs no conditional write, which
 several S3 services lack or mishandle. The owner's heartbeat is the head of its folder.
 Invariants: of two concurrent claims at most one succeeds. No store claims while it hears the heartbeat of another, nor over
-writes that it lacks, unless a person has restored an earlier point. All methods block, and raise ArchiveError or StorageError.
+writes that it lacks, unless a person has restored an earlier point. All methods block, and raise ArchiveError.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from enum import Enum, auto
 from typing import Final, NamedTuple
 
 from trimaran.hooks.log import Logger
+from trimaran.hooks.storage import StorageError
 from trimaran.node import WriteGate
 from trimaran_backup.claims import Claim, Root, aside_note
 from trimaran_backup.destination import Destination, listing
@@ -78,17 +79,28 @@ class Ownership:
         self.owner, self.problem = str(destination), ""
         #: After OUTDATED: the history that is newer.
         self.newer: History | None = None
+        #: While it accepts no writes as a standby, it has nothing to archive.
+        self.is_frozen = False
         self._pulse: str | None = None
         self._silent_s = self._seen_at = 0.0
+        #: Whether it has seen an owner that had not closed, and a heartbeat.
+        self._has_seen_owner = self._has_heard = False
+        self._newest_claims: list[Claim] = []
         self._has_warned = False
         self._lock = threading.RLock()
 
-    def update(self, **changes: object) -> None:
+    def update(self, *, is_essential: bool = False, **changes: object) -> None:
+        """Change the tenure. Unless that `is_essential`, a full disk only causes a warning."""
         with self._lock:
             tenure = self.tenure._replace(**changes)  # type: ignore[arg-type]
-            if tenure != self.tenure:
-                self._save(tenure)
-                self.tenure = tenure
+            try:
+                if tenure != self.tenure or not changes:
+                    self._save(tenure)
+            except StorageError as error:
+                if is_essential:
+                    raise ArchiveError(str(error)) from error
+                self._log.warning("settings_not_recorded", reason=str(error))
+            self.tenure = tenure
 
     def look(self) -> Root:
         return Root(listing(self.destination))
@@ -105,6 +117,8 @@ class Ownership:
             is_silent = (
                 waited_s >= SILENCE_S or owner.pulse == self.tenure.silent or unix_time > owner.second + SILENCE_S
             )
+            self._has_seen_owner |= not owner.has_closed
+            self._has_heard |= pulse not in (None, owner.pulse)
             if not (owner.has_closed or is_silent):
                 return Verdict.WAITING
             if self.is_outdated(root):
@@ -117,15 +131,8 @@ class Ownership:
             return Verdict.CLAIMED if is_won else Verdict.WAITING
 
     @property
-    def may_upload(self) -> bool:
-        """A store that has never accepted a write since its restore has nothing to archive."""
-        if self.gate is None:
-            return self.tenure.state is not State.STANDBY
-        return self.gate.is_open or (self.gate.is_refusing and self.tenure.has_served)
-
-    @property
     def may_claim(self) -> bool:
-        return self.tenure.state is State.CANDIDATE and not self._has_warned
+        return self.tenure.state is State.CANDIDATE and self.tenure.source is not None
 
     @property
     def pulse(self) -> str:
@@ -139,7 +146,8 @@ class Ownership:
         watched = [claimed, *older] if claimed else older
         heads = [_heartbeat(self.destination.folder(str(each))) for each in watched]
         seconds = [head.end.second for head in heads if head]
-        has_closed = not older and (claim is None or seconds == [root.closed.get(claim)])
+        # If the archive has vanished, its owner may be about to create it again.
+        has_closed = not older and (seconds == [root.closed.get(claim)] if claim else not self._has_seen_owner)
         folder = f"{self.destination}{watched[-1] if watched else claim or ''}"
         return _Owner(folder, " ".join(map(str, [claim, *heads])), has_closed, max(seconds, default=2**63))
 
@@ -160,15 +168,16 @@ class Ownership:
         )
 
     def _claim(self, root: Root, is_still_free: Callable[[], bool] = lambda: True) -> bool:
-        claim = Claim(root.last_number + 1, self.tenure.timeline_id)
-        self.update(claim=max(claim.number, self.tenure.claim), is_closed=False)
+        """A directory's numbers never go down, even in another archive. So a rival is any claim that is new."""
+        claim = Claim(max(root.last_number, self.tenure.claim) + 1, self.tenure.timeline_id)
+        self.update(is_essential=True, claim=claim.number, is_closed=False)
         self._announce_origin(root)
         write_note(self.destination, str(claim), b"")
         after = self.look()
-        if any(each.number >= claim.number and each != claim for each in after.claims) or not is_still_free():
+        if set(after.claims) - {claim, *root.claims} or not is_still_free():
             self.destination.delete(str(claim))
             return False
-        self.update(state=State.OWNER, claim=claim.number, silent="")
+        self.update(is_essential=True, state=State.OWNER, silent="")
         self.is_current = True
         with suppress(ArchiveError):  # the next claim deletes them
             for name in after.outdated_notes(claim):
@@ -208,7 +217,7 @@ class Ownership:
         if [each.id for each in root.after_last_claim()] in ([], [own]):
             return claim is None and not root.after_last_claim()
         history = latest_history(self.destination, root, lambda _: None)
-        return history is not None and history.timeline_id != own
+        return history is not None and history.timeline_id != own and not history.contains(own, history.tip.revision)
 
     def reopen(self, root: Root) -> bool:
         """For the current store: make sure that it has a claim that is not closed. False if there was a rival."""
@@ -216,7 +225,7 @@ class Ownership:
             claim = root.claim_of(self.tenure.timeline_id)
             if claim is None or claim in root.closed:
                 return self._claim(root)
-            self.update(state=State.OWNER, claim=claim.number, is_closed=False)
+            self.update(state=State.OWNER, claim=max(claim.number, self.tenure.claim), is_closed=False)
             self.is_current = True
             return True
 
@@ -235,21 +244,39 @@ class Ownership:
             elif self.is_current and claim and claim.number == root.last_number <= tenure.claim:
                 return  # without the rules for older releases, which need further listings
             elif claim or root.is_older_release(own):
-                self.step_down() if self.is_behind(root) else self.reopen(root)
+                if not self.is_behind(root):
+                    self.reopen(root)
+                elif not self._may_be_withdrawn(root):
+                    self.step_down()
             elif source and source.timeline_id in root.folders and tenure.state is not State.OWNER:
                 verdict = self.contend(now, unix_time)
                 if verdict is not Verdict.CLAIMED:
                     self._stay_aside(root)
-                if verdict is Verdict.OUTDATED:
+                if verdict is Verdict.OUTDATED or (verdict is Verdict.WAITING and self._has_heard):
                     self.step_down()
+                elif verdict is not Verdict.CLAIMED and unix_time:  # it is about to close
+                    self._warn()
             else:
                 self._stay_aside(root)
-                self.step_down() if tenure.state is State.OWNER else self._warn()
+                self.step_down() if tenure.state is State.OWNER else self._refuse_unrelated()
+
+    def _may_be_withdrawn(self, root: Root) -> bool:
+        """Whether the last claim is one that it sees for the first time, and that has no folder yet."""
+        earlier, self._newest_claims = self._newest_claims, root.claims[-1:]
+        return any(each.timeline_id not in root.folders and each not in earlier for each in self._newest_claims)
+
+    def _refuse_unrelated(self) -> None:
+        """Only now has its log shown that no folder is its own. Its next start fails with the remedies."""
+        self._warn()
+        if self.gate is not None:
+            self.gate.refuse(
+                f"{self.destination} has another store's backup: stop this store, or give it another backup_url"
+            )
 
     def _stay_aside(self, root: Root) -> None:
         own = self.tenure.timeline_id
         if not (root.claim_of(own) or root.is_older_release(own) or root.is_aside(own)):
-            self._save(self.tenure)
+            self.update()
             self._announce_origin(root)
             write_note(self.destination, aside_note(own), b"")
 
@@ -258,7 +285,6 @@ class Ownership:
         if self.gate is None:
             self._warn()
         elif not self.gate.is_refusing:
-            self.tenure = self.tenure._replace(has_served=True)
             self.gate.refuse(reason := DISPLACED.format(self.destination))
             self._log.error(
                 "backup_displaced", reason=reason, next_step="its last writes can be restored from its own folder"
@@ -279,6 +305,6 @@ class Ownership:
         with self._lock:
             root, head = self.look(), read_head(folder)
             if head and (claim := root.claim_of(self.tenure.timeline_id)) and claim.number == root.last_number:
-                self.update(claim=claim.number, is_closed=True)
+                self.update(is_essential=True, claim=max(claim.number, self.tenure.claim), is_closed=True)
                 self.is_current = False
                 write_note(self.destination, claim.closed_note(head.end.second), b"")

@@ -43,7 +43,7 @@ def is_behind(ownership: Ownership, older_cluster_id: int | None = None) -> bool
 
 def _is_candidate_behind(ownership: Ownership, root: Root) -> bool:
     tenure = ownership.tenure
-    is_restored = tenure.state is State.CANDIDATE and tenure.source and tenure.source.timeline_id in root.folders
+    is_restored = tenure.state is not State.OWNER and tenure.source and tenure.source.timeline_id in root.folders
     if not (tenure.state is State.STANDBY or is_restored):
         raise UnrelatedError("has another store's backup")
     is_outdated = ownership.is_outdated(root)

@@ -32,8 +32,8 @@ POLL_S = 0.5
 LIMIT_S = 300.0
 _CLAIMS_MAX: Final = 3
 _REMEDIES: Final = (
-    "Stop the owner to continue here. For a copy, use `trimaran snapshot restore` without backup_url; for several "
-    "replicas, use PostgreSQL or a cluster"
+    "It takes over when that has closed, or has been silent for 20 s. For a copy, use `trimaran snapshot restore` "
+    "without backup_url; for several replicas, use PostgreSQL or a cluster"
 )
 
 
@@ -75,7 +75,7 @@ class Standby:
             if verdict is Verdict.OUTDATED:
                 await self._catch_up()
             elif self._failed_claims == _CLAIMS_MAX:
-                await _in_thread(partial(ownership.update, state=State.CANDIDATE))
+                await _in_thread(partial(ownership.update, is_essential=True, state=State.UNCLAIMED))
                 self._log.warning(
                     "backup_not_claimed", error=ownership.problem, next_step="make the destination writable"
                 )
@@ -90,6 +90,7 @@ class Standby:
             self._gate.pause(f"this store is a standby, and cannot take over the backup: {error}")
             self._failed_claims = 0
             return False
+        ownership.is_frozen = not self._gate.is_open
         return True
 
     def _warn(self) -> None:
@@ -106,7 +107,9 @@ class Standby:
         source = ownership.tenure.source
         is_continued = source is None or history.contains(source.timeline_id, source.revision)
         if launcher.restart is None or ownership.tenure.state is not State.STANDBY or not is_continued:
-            await self._give_up(f"{history.folder} has other data than this store has restored")
+            await self._give_up(
+                f"{history.folder} has {'newer' if is_continued else 'other'} data than this store has restored"
+            )
             return
         self._gate.pause(f"this store is a standby, and is loading the last writes from {history.folder}")
         if launcher.swaps:
@@ -121,10 +124,7 @@ class Standby:
         self._log.error(
             "backup_standby_ended", reason=reason, next_step="stop all processes of this store, and start again"
         )
-        try:
-            await _in_thread(partial(self._ownership.update, state=State.DISPLACED))
-        except StorageError as error:
-            self._log.warning("settings_not_recorded", reason=str(error))
+        await _in_thread(partial(self._ownership.update, has_given_up=True))
 
 
 async def _in_thread(work: Callable[[], T]) -> T:

@@ -29,7 +29,7 @@ from trimaran_backup.claims import Root
 from trimaran_backup.destination import Destination, listing
 from trimaran_backup.errors import ArchiveError
 from trimaran_backup.guard import after_swap, without_restore
-from trimaran_backup.latest import History, latest_history
+from trimaran_backup.latest import History, latest_history, starting_owner
 from trimaran_backup.launcher import Launcher
 from trimaran_backup.options import BackupOptions
 from trimaran_backup.ownership import DISPLACED, Ownership
@@ -92,6 +92,9 @@ class Start:
         if self._gate is None:
             config = without_restore(config)
         self._ownership = self._own(read_tenure(config.data_dir))
+        self._ownership.is_frozen = (
+            config.write_gate is not None and self._ownership.tenure.state is not State.DISPLACED
+        )
         if self._gate is not None:
             if not self._is_new and await self._is_behind():
                 await trio.to_thread.run_sync(self._replace, abandon_on_cancel=True)
@@ -107,8 +110,8 @@ class Start:
             yield
             return
         source = self._ownership.tenure.source
-        if node.status().revision == (source.revision if source else 1):
-            self._ownership.update(state=State.STANDBY)
+        is_unchanged = node.status().revision == (source.revision if source else 1)
+        self._ownership.update(state=State.STANDBY if is_unchanged else State.CANDIDATE)
         standby, failure = Standby(self._ownership, self._launcher, self._restore_for_swap, self._log), None
         async with trio.open_nursery() as nursery:
             nursery.start_soon(standby.run)
@@ -131,28 +134,33 @@ class Start:
         return Ownership(self._destination, tenure or Tenure(secrets.token_hex(4)), save, self._log, self._gate)
 
     def _close_gate(self, gate: WriteGate) -> None:
-        tenure = self._ownership.tenure
+        ownership, tenure = self._ownership, self._ownership.tenure
         if tenure.state is State.DISPLACED:
             gate.refuse(reason := DISPLACED.format(self._destination))
             self._log.error("backup_displaced", reason=reason)
+        elif tenure.has_given_up:
+            ownership.is_frozen = True
+            gate.refuse("this standby has given up. Stop all processes that have it open, and start again")
         elif tenure.state is State.STANDBY or self._is_new or (tenure.state is State.CANDIDATE and tenure.source):
+            ownership.is_frozen = True
             gate.pause(standby_reason(self._destination))
 
     # An existing store.
 
     async def _is_behind(self) -> bool:
-        """Whether its data must be replaced. While earlier clients remain, such a store is displaced instead."""
-        ownership, has_clients = self._ownership, self._config.has_earlier_clients
-        if ownership.tenure.state is State.STANDBY and has_clients and self._launcher.swaps:
-            return False
-        is_behind = ownership.tenure.state is State.DISPLACED
+        """Whether its data must be replaced. While earlier clients remain, a store that has served is displaced instead."""
+        ownership, has_clients = self._ownership, self._config.has_earlier_clients and self._launcher.swaps
+        tenure = ownership.tenure
+        if has_clients and (tenure.state is State.STANDBY or (tenure.state is State.CANDIDATE and tenure.source)):
+            return False  # as a standby, it looks for itself
+        if tenure.has_given_up:
+            ownership.update(has_given_up=False)
+        is_behind = tenure.state is State.DISPLACED
         with trio.move_on_after(_LISTING_S), suppress(ArchiveError):  # the task or the standby looks again
             is_behind = is_behind or await trio.to_thread.run_sync(self._compare, abandon_on_cancel=True)
-        if is_behind and has_clients and ownership.tenure.state is not State.STANDBY:
-            has_served = ownership.tenure.has_served or ownership.tenure.state is State.OWNER
-            ownership.update(state=State.DISPLACED, has_served=has_served)
-            return False
-        return is_behind
+        if is_behind and has_clients:
+            ownership.update(state=State.DISPLACED)
+        return is_behind and not has_clients
 
     def _compare(self) -> bool:
         identity = None if self._has_tenure else read_identity(self._config.data_dir)
@@ -208,14 +216,16 @@ class Start:
             with beside(self._config.data_dir, "") as (made, wal_dir):
                 new, silent = replace(self._config, data_dir=made, wal_dir=wal_dir), self._ownership.pulse
                 cluster_id = identity.cluster if identity else 0
-                self._report(_restore_history(history, new, self._plugins, self._key_file, silent, cluster_id))
+                self._report(
+                    _restore_history(history, new, self._plugins, self._key_file, silent, cluster_id, State.STANDBY)
+                )
         except (RestoreError, OSError) as error:
             raise StorageError(f"cannot restore the backup into {self._config.data_dir}: {error}") from error
 
     # An empty directory.
 
     def _restore(self) -> None:
-        if found := restore_if_needed(self._options.url, self._config, self._plugins, self._key_file):
+        if found := restore_if_needed(self._options.url, self._config, self._plugins, self._key_file, may_wait=True):
             self._report(found)
 
     def _report(self, found: RestoredPoint) -> None:
@@ -248,8 +258,13 @@ def _require_alone(config: NodeConfig, plugins: Plugins) -> None:
         )
 
 
-def restore_if_needed(url: str, config: NodeConfig, plugins: Plugins, key_file: Path | None) -> RestoredPoint | None:
-    """None if the directory has a store, or there is no backup. Blocks. Raises a StartupError."""
+def restore_if_needed(
+    url: str, config: NodeConfig, plugins: Plugins, key_file: Path | None, *, may_wait: bool = False
+) -> RestoredPoint | None:
+    """None if the directory has a store, or there is no backup. Blocks. Raises a StartupError.
+
+    The store `may_wait` if it starts as a standby.
+    """
     _require_alone(config, plugins)
     try:
         if is_used(config.data_dir):
@@ -258,7 +273,9 @@ def restore_if_needed(url: str, config: NodeConfig, plugins: Plugins, key_file: 
         with staged(config.data_dir, config.wal_dir) as made:
             problems: list[str] = []
             destination: Destination = open_destination(url)
-            if (history := latest_history(destination, Root(listing(destination)), problems.append)) is None:
+            root = Root(listing(destination))
+            skipped = starting_owner(destination, root) if may_wait else ""
+            if (history := latest_history(destination, root, problems.append, skipped)) is None:
                 return None
             found = _restore_history(history, replace(config, data_dir=made), plugins, key_file)
             return found._replace(problems=[*problems, *found.problems])
@@ -267,7 +284,13 @@ def restore_if_needed(url: str, config: NodeConfig, plugins: Plugins, key_file: 
 
 
 def _restore_history(
-    history: History, config: NodeConfig, plugins: Plugins, key_file: Path | None, silent: str = "", cluster_id: int = 0
+    history: History,
+    config: NodeConfig,
+    plugins: Plugins,
+    key_file: Path | None,
+    silent: str = "",
+    cluster_id: int = 0,
+    state: State = State.CANDIDATE,
 ) -> RestoredPoint:
     # With the ID of an earlier restore of the same state, an older release might continue a history that is not the newest.
     config = replace(config, initial_cluster_token=secrets.token_hex(16))
@@ -277,5 +300,5 @@ def _restore_history(
     revision = found.restored.revision
     note = history.restore_note(found.restored.cluster_id, revision)
     source = Source(history.timeline_id, history.tip.index, revision, note=note)
-    write_tenure(config.data_dir, Tenure(secrets.token_hex(4), source=source, silent=silent))
+    write_tenure(config.data_dir, Tenure(secrets.token_hex(4), state, source, silent=silent))
     return found

@@ -16,6 +16,7 @@ FILE: Final = "trimaran.archive"
 class State(StrEnum):
     CANDIDATE = "candidate"  # it has not claimed the archive, and may have writes of its own
     STANDBY = "standby"  # it has exactly the restored revisions
+    UNCLAIMED = "unclaimed"  # it accepts writes, because the archive was free, but has refused its claim
     OWNER = "owner"
     DISPLACED = "displaced"  # another store is in charge, so this data is replaced once its clients have left
 
@@ -38,7 +39,7 @@ class Tenure(NamedTuple):
 
     `claim` and `is_closed` are saved before the archive gets their notes, so later notes are those of a copy.
     `silent` is the owner's last heartbeat, if a standby has already waited for the next one in vain.
-    A displaced store `has_served` if it has accepted writes, which it still archives.
+    A standby that `has_given_up` refuses writes for as long as any of its clients remains.
     """
 
     timeline_id: str
@@ -47,7 +48,7 @@ class Tenure(NamedTuple):
     claim: int = 0
     is_closed: bool = False
     silent: str = ""
-    has_served: bool = False
+    has_given_up: bool = False
 
 
 def read_tenure(data_dir: Path) -> Tenure | None:

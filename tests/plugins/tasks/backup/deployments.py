@@ -152,7 +152,7 @@ class Container:
         if self.ownership is None:
             self._boot()
         ownership = self.ownership
-        if not ownership.may_upload:
+        if self.disk.tenure.state is State.STANDBY:
             verdict = ownership.contend(world.now)
             if verdict is Verdict.CLAIMED:
                 ownership.gate.open()

@@ -42,7 +42,7 @@ def test_no_archived_write_is_lost_silently(events):
     [
         (OWNERSHIP + "contend", "not (owner.has_closed or is_silent)", "False", ORDERLY),
         (OWNERSHIP + "contend", "if self.is_outdated(root)", "if False", ORDERLY),
-        (OWNERSHIP + "_claim", "each.number >= claim.number and each != claim", "False", ORDERLY),
+        (OWNERSHIP + "_claim", "set(after.claims) - {claim, *root.claims}", "False", ORDERLY),
         (OWNERSHIP + "is_behind", "is_old_copy or ", "", ORDERLY),
         (
             "trimaran_backup.superseded:_has_expired",

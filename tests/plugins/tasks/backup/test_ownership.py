@@ -3,6 +3,7 @@
 import os
 import shutil
 import signal
+import subprocess
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
@@ -10,20 +11,23 @@ from unittest.mock import Mock
 
 import httpx
 import pytest
+import trio
 
 import trimaran
 from tests import servers
 from tests.compatibility.released.released_build import package_path, released_build
 from tests.plugins.client.embedded.programs import DEADLINE_S
 from tests.plugins.client.shared.hosts import holding, hosts, replace_host, until
-from tests.plugins.tasks.backup.live import archived, cli, logged, newest_catalog
+from tests.plugins.tasks.backup.live import archived, cli, logged, newest_catalog, remove_claims
 from trimaran import StorageError, errors, open_node_blocking, open_store_blocking
-from trimaran_backup import archiver, keeper, ownership, standby, starting, swapping
+from trimaran.node import WriteGate
+from trimaran_backup import archiver, keeper, ownership, reviews, standby, starting, swapping, tenure
 from trimaran_backup.about import read_about
 from trimaran_backup.directory import Directory
 from trimaran_backup.errors import ArchiveError
 from trimaran_backup.files import read_head
 from trimaran_backup.pacing import Budget
+from trimaran_backup.tenure import read_tenure
 
 AUTO = {"backup_url": "backup", "backup_restore": True}
 
@@ -32,6 +36,7 @@ AUTO = {"backup_url": "backup", "backup_restore": True}
 def _in_folder(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(archiver, "STOP_S", 200.0)
+    monkeypatch.setattr(archiver, "RETRY_PAUSES_S", (0.0, 0.0))
     monkeypatch.setattr(starting, "_LISTING_S", 200.0)
     monkeypatch.setattr(starting, "_FIRST_LOOK_S", 200.0)
     monkeypatch.setattr(ownership, "HEARTBEAT_S", 0.1)
@@ -72,7 +77,7 @@ def test_standby_changes_nothing_and_continues_in_place_when_the_owner_closes(tm
         archived("backup")
         with node("new") as new:
             assert (new.get("k").value, len(list(tmp_path.glob("backup/0*")))) == (b"v", 1)
-            with pytest.raises(errors.DeadlineExceeded, match=r"owns the backup .*backup/001-.*Stop the owner"):
+            with pytest.raises(errors.DeadlineExceeded, match=r"owns the backup .*backup/001-.*For a copy"):
                 new.using(timeout_s=0.2).put("never", b"")
             write = pool.submit(new.put, "waiting", b"")
             old.close()
@@ -99,7 +104,7 @@ def test_node_with_outdated_data_keeps_refusing_until_its_next_start(caplog):
         with node("new") as new:
             old.increment("runs")
             old.close()
-            with pytest.raises(errors.ApiError, match=r"writes are refused: .* has other data"):
+            with pytest.raises(errors.ApiError, match=r"writes are refused: .* has newer data"):
                 new.put("k", b"")
     assert (run("new"), len(logged(caplog, "backup_set_aside"))) == (2, 1)
 
@@ -228,6 +233,135 @@ def test_store_without_backup_restore_claims_only_if_it_has_all_of_the_owners_wr
             run("third")
     else:
         assert run("third") == 3
+
+
+def test_store_starts_beside_a_first_owner_that_has_no_snapshot_yet(monkeypatch):
+    monkeypatch.setattr(reviews.Reviews, "repeat", staticmethod(trio.sleep_forever))
+    with node("old") as old:
+        revision = old.put("k", b"").revision
+        until(lambda: (found := newest_catalog("backup")) and found.tip and found.tip.revision == revision)
+        with node("new") as new:
+            assert new.get("k") is None
+            old.close()
+            with pytest.raises(errors.ApiError, match="has newer data"):
+                new.put("other", b"")
+    with node("new") as new:
+        assert new.get("k")
+
+
+def test_standby_does_not_take_a_vanished_archive_for_a_closed_owner(tmp_path):
+    with node("old") as old:
+        archived("backup")
+        with node("new") as new:
+            old.increment("runs")
+            (tmp_path / "backup").rename(tmp_path / "gone")
+            archived("backup")
+            assert old.increment("runs") == 2
+            with pytest.raises(errors.DeadlineExceeded):
+                new.using(timeout_s=0.2).put("k", b"")
+
+
+def test_store_without_a_claim_steps_down_when_it_hears_the_owner(monkeypatch, caplog):
+    with node("old") as old:
+        archived("backup")
+        with monkeypatch.context() as full:
+            full.setattr(Directory, "create", Mock(side_effect=ArchiveError("the bucket is full")))
+            full.setattr(ownership, "SILENCE_S", 0.2)
+            (new := node("new")).put("k", b"")
+            full.setattr(ownership, "SILENCE_S", 1e9)
+        with new:
+            until(lambda: logged(caplog, "backup_displaced"))
+            assert old.increment("runs") == 1
+
+
+def test_store_without_a_claim_continues_while_the_archive_is_unreachable(monkeypatch):
+    run("old")
+    monkeypatch.setattr(Directory, "create", Mock(side_effect=ArchiveError("the bucket is full")))
+    assert run("new") == 2
+    monkeypatch.setattr(Directory, "pages", Mock(side_effect=ArchiveError("unreachable")))
+    assert run("new") == 3
+
+
+def test_restore_of_an_earlier_point_outlasts_a_standby_that_has_given_up(monkeypatch):
+    monkeypatch.setattr(standby, "LIMIT_S", 0.2)
+    run("old")
+    with node("old") as old:
+        old.put("runs", b"10")
+        archived("backup")
+        cli("snapshot", "restore", "backup", "--to-rev", 2, "--data-dir", "earlier")
+        with pytest.raises(errors.ApiError, match="it has been a standby"):
+            run("earlier")
+    assert run("earlier") == 2
+
+
+def test_old_copy_of_a_killed_store_is_displaced_and_then_restored(tmp_path, monkeypatch, caplog):
+    run("first")
+    with node("site") as site:
+        archived("backup")
+        subprocess.run(["cp", "-r", "site", "copy"], check=True)  # closing its files here would release SQLite's locks
+        site.increment("runs")
+    next(tmp_path.glob("backup/closed-*")).unlink()
+    with node("copy"):
+        until(lambda: logged(caplog, "backup_displaced"))
+    monkeypatch.setattr(ownership, "SILENCE_S", 0.2)
+    assert run("copy") == 3
+
+
+def test_store_that_returns_to_an_earlier_url_keeps_its_data():
+    assert [run("data", backup_url=url) for url in "aaabba"] + [run("next", backup_url="a")] == [*range(1, 8)]
+
+
+def test_claim_that_is_withdrawn_displaces_nobody(tmp_path):
+    run("data")
+    owner = ownership.Ownership(
+        Directory(tmp_path / "backup"), read_tenure(tmp_path / "data"), Mock(), Mock(), WriteGate()
+    )
+    owner.settle(0)
+    for number in (7, 8, 8):
+        assert owner.gate.is_open
+        (note := tmp_path / f"backup/claim-{number}-01234567").touch()
+        owner.settle(0)
+        note.unlink()
+    assert owner.gate.is_refusing
+
+
+def test_container_of_an_older_release_that_only_reads_leaves_the_owner_current(tmp_path):
+    run("site")
+    cli("snapshot", "restore", "backup", "--data-dir", "reader", "--if-needed")
+    notes = {path: path.read_bytes() for path in tmp_path.glob("backup/c*")}
+    node("reader", backup_restore=False).close()
+    remove_claims(tmp_path / "backup")
+    for path, content in notes.items():
+        path.write_bytes(content)
+    assert (run("site"), (tmp_path / "site/set-aside").exists()) == (2, False)
+
+
+def test_owner_starts_although_its_claim_cannot_be_recorded(monkeypatch):
+    run("data")
+    monkeypatch.setattr(tenure, "replace_file", Mock(side_effect=OSError("the disk is full")))
+    assert run("data") == 2
+
+
+def test_last_upload_is_repeated(monkeypatch):
+    def fail_twice(folder, name, create=Directory.create):
+        if "-changes-" in name and failures:
+            raise failures.pop()
+        return create(folder, name)
+
+    failures = [ArchiveError("unreachable")] * 2
+    monkeypatch.setattr("trimaran_backup.pacing.LINGER_S", 1e9)
+    with node("old", backup_interval="1h") as old:
+        until(lambda: (found := newest_catalog("backup")) and found.is_complete)
+        monkeypatch.setattr(Directory, "create", fail_twice)
+        old.increment("runs")
+    assert (failures, run("new")) == ([], 2)
+
+
+def test_restore_by_hand_takes_the_current_folder_of_automatic_restores():
+    run("first"), run("second"), run("job", backup_restore=False)
+    cli("snapshot", "restore", "backup", "--data-dir", "staging")
+    with open_node_blocking(data_dir="staging") as staging:
+        assert staging.get("runs").value == b"2"
 
 
 def test_restarts_leave_one_claim(tmp_path):

@@ -24,6 +24,7 @@ from trimaran_host.shared.terms import Terms
 @pytest.fixture
 def settings(tmp_path, monkeypatch):
     monkeypatch.setattr(archiver, "STOP_S", 200.0)
+    monkeypatch.setattr(archiver, "RETRY_PAUSES_S", ())
     monkeypatch.setattr(starting, "_LISTING_S", 200.0)
     monkeypatch.setattr(starting, "_FIRST_LOOK_S", 200.0)
     monkeypatch.setattr(ownership, "SILENCE_S", 0.2)
