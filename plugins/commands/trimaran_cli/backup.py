@@ -129,7 +129,9 @@ def restore_point(url: str, target: Target, config: NodeConfig, keys: Keyring | 
     with counting("replaying files") as progress:
         result = restore_by_hand(url, target, config, keys, bump, progress)
     if result.problems:
-        click.echo("\n  ".join(["Warning: the point was restored without some files:", *result.problems]), err=True)
+        click.echo(
+            "\n  ".join(["Warning: the point was restored, but the archive has problems:", *result.problems]), err=True
+        )
     return result
 
 

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Final, TypeVar
 
 import trio
 
@@ -26,6 +26,8 @@ from trimaran_backup.run import Environment, Memory, Position, Run
 from trimaran_backup.tenure import Tenure
 from trimaran_encrypted import Keyring
 from trimaran_support.journal import Point
+
+T = TypeVar("T")
 
 #: How long the end of a run waits for its last upload, and how long `at_stop` may take (hooks/tasks.py).
 FLUSH_S = 2.0
@@ -99,13 +101,17 @@ class Archiver:
             return
         run = self._new_run(client)
         changes = Changes(run)
+
+        async def complete() -> Position:
+            await Reviews(run).complete(resumed := await changes.resume())
+            return resumed
+
         ends_at, needs_review, position = trio.current_time() + STOP_S, False, None
         with self._last_attempt(STOP_S):
-            position = await self._flush_patiently(changes)
+            position = await self._patiently(changes.flush)
             if is_leader:
                 if position is None or position.timeline_id != self._memory.complete_id:
-                    position = await changes.resume()
-                    await Reviews(run).complete(position)
+                    position = await self._patiently(complete)
                 await record_ages(run, position.folder)
                 needs_review = not self._memory.is_reviewed
                 await self._close(run, position)
@@ -117,13 +123,13 @@ class Archiver:
                 if await run.is_alone():
                     await Reviews(run).make_up(position)
 
-    async def _flush_patiently(self, changes: Changes) -> Position | None:
+    async def _patiently(self, upload: Callable[[], Awaitable[T]]) -> T:
         """With `restore`, the directory may end with this process, so a failed upload is repeated."""
         for pause_s in RETRY_PAUSES_S if self._options.restore else ():
             with suppress(ArchiveError):
-                return await changes.flush()
+                return await upload()
             await trio.sleep(pause_s)
-        return await changes.flush()
+        return await upload()
 
     async def _close(self, run: Run, position: Position) -> None:
         """A short run may have to claim only now. It cannot wait for a heartbeat, so the date of the last one counts."""

@@ -31,8 +31,9 @@ def without_restore(config: NodeConfig) -> NodeConfig:
     if tenure is None or not (tenure.has_given_up or tenure.state in (State.STANDBY, State.DISPLACED)):
         return config
     if not config.has_earlier_clients:
-        if tenure.state is State.STANDBY:
-            write_tenure(config.data_dir, tenure._replace(state=State.CANDIDATE))
+        if tenure.state is not State.DISPLACED:
+            state = State.CANDIDATE if tenure.state is State.STANDBY else tenure.state
+            write_tenure(config.data_dir, tenure._replace(state=state, has_given_up=False))
         return config
     reason = "another store owns its backup, and this host has no backup_restore. Stop all processes that have it open"
     gate.pause(reason) if tenure.state is State.STANDBY and not tenure.has_given_up else gate.refuse(reason)

@@ -83,7 +83,7 @@ class Ownership:
         self.is_frozen = False
         self._pulse: str | None = None
         self._silent_s = self._seen_at = 0.0
-        #: Whether it has seen an owner that had not closed, and a heartbeat.
+        #: Whether it has ever seen an owner that had not closed, and whether its last look found a new heartbeat.
         self._has_seen_owner = self._has_heard = False
         self._newest_claims: list[Claim] = []
         self._has_warned = False
@@ -118,7 +118,7 @@ class Ownership:
                 waited_s >= SILENCE_S or owner.pulse == self.tenure.silent or unix_time > owner.second + SILENCE_S
             )
             self._has_seen_owner |= not owner.has_closed
-            self._has_heard |= pulse not in (None, owner.pulse)
+            self._has_heard = pulse not in (None, owner.pulse)
             if not (owner.has_closed or is_silent):
                 return Verdict.WAITING
             if self.is_outdated(root):
@@ -132,7 +132,8 @@ class Ownership:
 
     @property
     def may_claim(self) -> bool:
-        return self.tenure.state is State.CANDIDATE and self.tenure.source is not None
+        is_waiting = self.tenure.state in (State.CANDIDATE, State.UNCLAIMED)
+        return is_waiting and self.tenure.source is not None and self.newer is None
 
     @property
     def pulse(self) -> str:
@@ -156,11 +157,15 @@ class Ownership:
         source = self.tenure.source
         if source and source.is_rewind:
             return False
-        history = self.newer = latest_history(self.destination, root, self._lost_writes, self.tenure.timeline_id)
-        if history is None or source is None:
-            return history is not None
-        is_same = history.tip.revision == source.revision and (self.gate is None or history.tip.index == source.index)
-        return not (is_same and history.timeline_id == source.timeline_id)
+        history = latest_history(self.destination, root, self._lost_writes, self.tenure.timeline_id)
+        is_same = (
+            history is not None
+            and source is not None
+            and (history.timeline_id, history.tip.revision) == (source.timeline_id, source.revision)
+            and (self.gate is None or history.tip.index == source.index)
+        )
+        self.newer = None if is_same else history
+        return self.newer is not None
 
     def _lost_writes(self, problem: str) -> None:
         self._log.warning(
@@ -202,7 +207,7 @@ class Ownership:
         """It cannot continue its folder. If that was current, the new one succeeds it like a restore by hand."""
         old, state = self.tenure.timeline_id, self.tenure.state
         was_current = [each.id for each in root.candidates()[-1:]] == [old]
-        self.is_current = False
+        self.is_current, self._pulse = False, None
         source = Source(old, 0, 0, is_rewind=True) if was_current else None
         self.update(timeline_id=new_id, state=state if state is State.DISPLACED else State.CANDIDATE, source=source)
 
@@ -246,7 +251,7 @@ class Ownership:
             elif claim or root.is_older_release(own):
                 if not self.is_behind(root):
                     self.reopen(root)
-                elif not self._may_be_withdrawn(root):
+                elif not self.may_be_withdrawn(root):
                     self.step_down()
             elif source and source.timeline_id in root.folders and tenure.state is not State.OWNER:
                 verdict = self.contend(now, unix_time)
@@ -260,7 +265,7 @@ class Ownership:
                 self._stay_aside(root)
                 self.step_down() if tenure.state is State.OWNER else self._refuse_unrelated()
 
-    def _may_be_withdrawn(self, root: Root) -> bool:
+    def may_be_withdrawn(self, root: Root) -> bool:
         """Whether the last claim is one that it sees for the first time, and that has no folder yet."""
         earlier, self._newest_claims = self._newest_claims, root.claims[-1:]
         return any(each.timeline_id not in root.folders and each not in earlier for each in self._newest_claims)

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import secrets
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
 from functools import partial
 from pathlib import Path
@@ -91,7 +91,8 @@ def restore_by_hand(
     url: str, target: Target, config: NodeConfig, keys: Keyring | None, bump_revision: int, progress: Progress
 ) -> RestoredPoint:
     """Like `restore_archive`. The directory records its source, so that it can become the archive's current store."""
-    url = _current_folder(url) if target == Target() else url
+    problems: list[str] = []
+    url = _current_folder(url, problems.append) if target == Target() else url
     catalog = only_catalog(open_destination(url), time.time)
     found = restore_archive(url, target, config, keys, bump_revision, progress)
     if catalog.tip is not None:
@@ -99,16 +100,16 @@ def restore_by_hand(
         is_rewind = revision < catalog.tip.revision or not _is_current(str(catalog.folder), timeline_id)
         source = Source(timeline_id, catalog.tip.index, revision, is_rewind)
         write_tenure(config.data_dir, Tenure(secrets.token_hex(4), source=source))
-    return found
+    return found._replace(problems=[*problems, *found.problems])
 
 
-def _current_folder(url: str) -> str:
+def _current_folder(url: str, warn: Callable[[str], None]) -> str:
     """Each automatic restore begins a folder. Among those, a person need not choose, because the claims record the last."""
     archive = open_destination(url)
     root = Root(listing(archive))
     if any(root.claim_of(each.id) and each.cluster_id in root.restores for each in root.candidates()[-1:]):
         with suppress(ArchiveError):  # then the restore lists the folders
-            return str(history.folder) if (history := latest_history(archive, root, lambda _: None)) else url
+            return str(history.folder) if (history := latest_history(archive, root, warn)) else url
     return url
 
 

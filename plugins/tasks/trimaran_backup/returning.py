@@ -33,11 +33,12 @@ def is_behind(ownership: Ownership, older_cluster_id: int | None = None) -> bool
             return _is_older_store_behind(ownership, root, older_cluster_id)
         if tenure.state is State.STANDBY or not (claim or root.is_older_release(tenure.timeline_id)):
             return _is_candidate_behind(ownership, root)
-        if ownership.is_behind(root):
+        if not ownership.is_behind(root):
+            if ownership.reopen(root):
+                return False
+        elif not ownership.may_be_withdrawn(root):
             return True
-        if ownership.reopen(root):
-            return False
-        time.sleep(RETRY_S * random.random())  # noqa: S311  # rivals must not stay in step
+        time.sleep(RETRY_S * random.uniform(0.5, 1.5))  # noqa: S311  # rivals must not stay in step
     return False
 
 

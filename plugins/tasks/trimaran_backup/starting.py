@@ -149,18 +149,19 @@ class Start:
 
     async def _is_behind(self) -> bool:
         """Whether its data must be replaced. While earlier clients remain, a store that has served is displaced instead."""
-        ownership, has_clients = self._ownership, self._config.has_earlier_clients and self._launcher.swaps
-        tenure = ownership.tenure
-        if has_clients and (tenure.state is State.STANDBY or (tenure.state is State.CANDIDATE and tenure.source)):
+        ownership, tenure, has_clients = self._ownership, self._ownership.tenure, self._config.has_earlier_clients
+        is_standby = tenure.state is State.STANDBY
+        if has_clients and self._launcher.swaps and (is_standby or (tenure.state is State.CANDIDATE and tenure.source)):
             return False  # as a standby, it looks for itself
         if tenure.has_given_up:
             ownership.update(has_given_up=False)
         is_behind = tenure.state is State.DISPLACED
         with trio.move_on_after(_LISTING_S), suppress(ArchiveError):  # the task or the standby looks again
             is_behind = is_behind or await trio.to_thread.run_sync(self._compare, abandon_on_cancel=True)
-        if is_behind and has_clients:
+        if is_behind and has_clients and not is_standby:
             ownership.update(state=State.DISPLACED)
-        return is_behind and not has_clients
+            return False
+        return is_behind
 
     def _compare(self) -> bool:
         identity = None if self._has_tenure else read_identity(self._config.data_dir)

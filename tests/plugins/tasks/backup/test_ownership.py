@@ -325,6 +325,76 @@ def test_claim_that_is_withdrawn_displaces_nobody(tmp_path):
     assert owner.gate.is_refusing
 
 
+def test_claim_that_is_withdrawn_does_not_replace_a_starting_owner(tmp_path, monkeypatch):
+    def withdraw_afterwards(self, look=ownership.Ownership.look):
+        root = look(self)
+        note.unlink(missing_ok=True)
+        return root
+
+    run("data")
+    (note := tmp_path / "backup/claim-7-01234567").touch()
+    monkeypatch.setattr(ownership.Ownership, "look", withdraw_afterwards)
+    assert (run("data"), (tmp_path / "data/set-aside").exists()) == (2, False)
+
+
+@pytest.fixture
+def contender(tmp_path, monkeypatch):
+    """A standby that has heard its owner, which has then died."""
+    with node("old") as old:
+        archived("backup")
+        node("new").close()
+        found = ownership.Ownership(
+            Directory(tmp_path / "backup"), read_tenure(tmp_path / "new"), Mock(), Mock(), WriteGate()
+        )
+        found.contend(0)
+        first = found.pulse
+        until(lambda: found.contend(0) and found.pulse != first)
+        monkeypatch.setattr(ownership.Ownership, "close", Mock())
+        old.close()
+    monkeypatch.setattr(ownership, "SILENCE_S", 1)
+    found.contend(0)
+    return found
+
+
+def test_failed_look_does_not_displace_a_store_whose_owner_is_dead(contender, monkeypatch):
+    with monkeypatch.context() as patched:
+        patched.setattr(Directory, "pages", Mock(side_effect=ArchiveError("unreachable")))
+        with pytest.raises(ArchiveError):
+            contender.contend(1)
+    contender.settle(2)
+    contender.settle(3)
+    assert (contender.gate.is_open, contender.is_current) == (True, True)
+
+
+def test_store_that_leaves_its_folder_does_not_hear_itself(contender, tmp_path):
+    assert contender.contend(1) is ownership.Verdict.CLAIMED
+    own = contender.tenure.timeline_id
+    [old] = tmp_path.glob("backup/001-*")
+    shutil.copytree(old, old.with_name(f"002{old.name[3:]}".replace(read_tenure(tmp_path / "old").timeline_id, own)))
+    contender.leave_folder(contender.look(), "01234567")
+    contender.settle(2)
+    contender.settle(3)
+    assert (contender.gate.is_open, contender.is_current) == (True, True)
+
+
+def test_start_without_backup_restore_forgets_that_a_standby_gave_up(tmp_path, monkeypatch):
+    monkeypatch.setattr(standby, "LIMIT_S", 0.2)
+    with node("old"), pytest.raises(errors.ApiError, match="it has been a standby"):
+        run("new")
+    assert read_tenure(tmp_path / "new").has_given_up
+    run("new", backup_restore=False)
+    assert not read_tenure(tmp_path / "new").has_given_up
+
+
+def test_node_is_not_replaced_while_an_earlier_client_remains(monkeypatch):
+    run("old"), run("new")
+    with monkeypatch.context() as patched:
+        patched.setattr("trimaran_host.starting.program.has_visitors", lambda _: True)
+        with pytest.raises(errors.ApiError, match="another store has taken over"):
+            run("old")
+    assert run("old") == 3
+
+
 def test_container_of_an_older_release_that_only_reads_leaves_the_owner_current(tmp_path):
     run("site")
     cli("snapshot", "restore", "backup", "--data-dir", "reader", "--if-needed")
@@ -359,7 +429,7 @@ def test_last_upload_is_repeated(monkeypatch):
 
 def test_restore_by_hand_takes_the_current_folder_of_automatic_restores():
     run("first"), run("second"), run("job", backup_restore=False)
-    cli("snapshot", "restore", "backup", "--data-dir", "staging")
+    assert "has writes of another store" in cli("snapshot", "restore", "backup", "--data-dir", "staging").stderr
     with open_node_blocking(data_dir="staging") as staging:
         assert staging.get("runs").value == b"2"
 
