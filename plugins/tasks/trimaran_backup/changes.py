@@ -137,6 +137,7 @@ class Changes:
         existing = list(root.folders.values())
         if run.memory.begun is None:
             if ownership.tenure.timeline_id in root.folders:
+                await run.in_thread(run.heads.leave)
                 await run.in_thread(partial(ownership.leave_folder, root, run.environment.new_timeline_id()))
             number = existing[-1].number + 1 if existing else 1
             run.memory.begun = Timeline(number, own.cluster_id, ownership.tenure.timeline_id)

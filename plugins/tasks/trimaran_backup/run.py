@@ -104,6 +104,11 @@ class Heads:
             if last := self._last:
                 write_head(last.folder, ArchiveFile(FileKind.HEAD, beat, last.tip, last.timeline_id))
 
+    def leave(self) -> None:
+        """Like `end`, but waits for a heartbeat in flight, which the store would take for that of another owner."""
+        with self._lock:
+            self.end()
+
     def end(self) -> None:
         """An abandoned heartbeat must not replace the head of a later run."""
         self._last = None

@@ -377,6 +377,23 @@ def test_store_that_leaves_its_folder_does_not_hear_itself(contender, tmp_path):
     assert (contender.gate.is_open, contender.is_current) == (True, True)
 
 
+def test_store_that_leaves_its_folder_ends_its_heartbeat_there(tmp_path, monkeypatch):
+    async def beat_between_two_looks(run):
+        runs.append(run)
+        await keeper.settle(run)
+        run.heads.repeat(run.environment.new_beat())
+        await keeper.settle(run)
+
+    runs = []
+    monkeypatch.setattr("trimaran_backup.changes.settle", beat_between_two_looks)
+    with node("data") as store:
+        archived("backup")
+        runs[0].memory.abandoned.add(read_tenure(tmp_path / "data").timeline_id)
+        store.increment("runs")
+        until(lambda: list(tmp_path.glob("backup/002-*")))
+        assert store.increment("runs") == 2
+
+
 def test_start_without_backup_restore_forgets_that_a_standby_gave_up(tmp_path, monkeypatch):
     monkeypatch.setattr(standby, "LIMIT_S", 0.2)
     with node("old"), pytest.raises(errors.ApiError, match="it has been a standby"):
