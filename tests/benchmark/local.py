@@ -12,7 +12,7 @@ from pathlib import Path
 import click
 
 from tests.benchmark.local_stores import STORES
-from tests.plugins.client.shared.hosts import until
+from tests.plugins.client.host.shared.hosts import until
 from tests.servers import REPOSITORY, child_environment
 
 _SERVE = "-m trimaran serve --listen-client-urls unix://socket --listen-peer-urls unix://peer --log-outputs stdout"

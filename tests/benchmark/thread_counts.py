@@ -8,7 +8,7 @@ import trio
 import trio.testing
 
 import trimaran
-from tests.plugins.client.shared.hosts import until
+from tests.plugins.client.host.shared.hosts import until
 from trimaran_client.locks import spare_leases
 
 _CALLS = {

@@ -10,7 +10,7 @@ import pytest
 import trimaran
 from tests.compatibility.released import samples, shared_store
 from tests.compatibility.released.released_build import RELEASES, WITHOUT_SHARED_SAMPLE
-from tests.plugins.client.shared.hosts import until
+from tests.plugins.client.host.shared.hosts import until
 from tests.plugins.order.server import one_postgres
 from tests.plugins.tasks.backup.live import archived, cli
 from tests.servers import running

@@ -13,7 +13,7 @@ import httpx
 import pytest
 
 import trimaran
-from tests.plugins.client.shared.hosts import has_host, replace_host, until
+from tests.plugins.client.host.shared.hosts import has_host, replace_host, until
 from tests.plugins.commands.composed import shell
 from tests.plugins.commands.ports import free_ports
 from tests.plugins.commands.s3_server import BUCKET, environment, seaweedfs

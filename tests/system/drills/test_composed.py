@@ -111,7 +111,7 @@ def test_routine_tasks_lose_no_write(tmp_path, name):
             assert as_root(folder, DOCTOR) == HEALTHY
         assert runner.returncode == 0
 
-        [history] = (folder / "backup").iterdir()
+        [history] = (folder / "backup").glob("0*")
         earlier = {key: revision for key, revision in written.items() if revision < point}
         assert 50 < len(earlier) < len(written)
         for words, expected in (("", written), (f"--from {history} --to-rev {point}", earlier)):

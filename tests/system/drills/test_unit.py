@@ -71,7 +71,7 @@ def test_members_serve_share_a_backup_and_repair_themselves(tmp_path):
         wait_until_sound(cluster, first)
         wait_for("the repair", lambda: events(cluster, first, "repair_finished"))
         assert eventually("a read", lambda: cluster.client(first).range(b"k")).kvs[0].value == b"paid-in-full"
-    [history] = backup.iterdir()
+    [history] = backup.glob("0*")
     files = [each.stat() for each in history.glob("[!.]*")]
     assert {(each.st_gid, each.st_mode & 0o777) for each in files} == {(GROUP, 0o660)}
     assert len({each.st_uid for each in files}) > 1
@@ -85,4 +85,4 @@ def test_backup_works_in_a_directory_without_the_setgid_bit(tmp_path, group, mod
     with cluster_of(1, start=False) as cluster:
         start(cluster, backup)
         archived(backup)
-    assert [(each.stat().st_gid, each.stat().st_mode & 0o777) for each in backup.iterdir()] == [expected]
+    assert [(each.stat().st_gid, each.stat().st_mode & 0o777) for each in backup.glob("0*")] == [expected]

@@ -102,7 +102,7 @@ def test_damaged_member_is_replaced_on_its_own_machine(tmp_path):
 @pytest.mark.parametrize("flags", ["", "--wrappers encrypted --transport nacl --storage lmdb"])
 def test_cluster_is_rebuilt_from_one_salvaged_member_and_restored_on_new_machines(tmp_path, flags):
     first, second, _ = members(prod := create(tmp_path, *flags.split()))
-    [history] = (tmp_path / "backup").iterdir()
+    [history] = (tmp_path / "backup").glob("0*")
     shutil.rmtree(first / "data/log")
     shutil.rmtree(second)
     [salvage] = printed(shell(first, "trimaran cluster run .", 1), "salvage")

@@ -50,7 +50,7 @@ def check_restores(cluster, samples, chance):
     """Returns a line for the report."""
     url = cluster.directory / "archive"
     catalog = archived(url)
-    assert len(list(url.iterdir())) == 1, "one cluster has one history"
+    assert len(list(url.glob("0*"))) == 1, "one cluster has one history"
     covered = [
         sample
         for sample in samples

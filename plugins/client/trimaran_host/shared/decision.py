@@ -4,7 +4,7 @@ A host that changes the terms (terms.py) of an open store is a *successor*.
 
 Invariants: there is at most one host. No program joins a background host that has no other client, because that is either
 exiting or a command's. Terms that were changed are *superseded*, and return only once the newer ones are unused, so hosts
-never alternate. tests/plugins/client/shared/test_interleavings.py checks these.
+never alternate. tests/plugins/client/host/shared/test_interleavings.py checks these.
 """
 
 from __future__ import annotations

@@ -12,7 +12,7 @@ import pytest
 import trimaran
 from tests.plugins.client.blocking.ends import in_thread, until
 from tests.plugins.client.ends import SOON_S
-from tests.plugins.client.shared.hosts import hosts
+from tests.plugins.client.host.shared.hosts import hosts
 from trimaran import errors
 from trimaran_client.blocking.pool import CONNECTIONS_MAX
 

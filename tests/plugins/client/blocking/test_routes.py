@@ -3,7 +3,7 @@
 import threading
 from types import SimpleNamespace
 
-from tests.plugins.client.shared.hosts import until
+from tests.plugins.client.host.shared.hosts import until
 from trimaran.recipes import BlockingCache
 
 

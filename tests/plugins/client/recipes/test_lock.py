@@ -14,8 +14,8 @@ import trimaran
 from tests.plugins.client.blocking.ends import BlockingEnd, in_thread
 from tests.plugins.client.embedded.programs import run
 from tests.plugins.client.ends import SOON_S
+from tests.plugins.client.host.shared.hosts import until
 from tests.plugins.client.recipes.several import client_of, until_keys
-from tests.plugins.client.shared.hosts import until
 
 pytestmark = pytest.mark.anyio
 

@@ -16,8 +16,8 @@ import pytest
 import trimaran
 from tests.plugins.client.blocking.ends import BlockingEnd, in_thread
 from tests.plugins.client.ends import SOON_S
+from tests.plugins.client.host.shared.hosts import until
 from tests.plugins.client.recipes.several import client_of
-from tests.plugins.client.shared.hosts import until
 from trimaran import Put, errors
 from trimaran_client import Client, workers
 from trimaran_client.backend import View

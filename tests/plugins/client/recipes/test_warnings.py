@@ -8,8 +8,8 @@ import pytest
 
 import trimaran
 from tests.plugins.client.ends import SOON_S
+from tests.plugins.client.host.shared.hosts import until
 from tests.plugins.client.recipes.several import client_of
-from tests.plugins.client.shared.hosts import until
 from trimaran import recipes
 from trimaran_client import workers
 from trimaran_client.blocking.waiting import LOSSES

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.plugins.client.shared.hosts import until
+from tests.plugins.client.host.shared.hosts import until
 from tests.plugins.commands.composed import cli
 from tests.plugins.commands.ports import free_ports
 from trimaran import open_node_blocking

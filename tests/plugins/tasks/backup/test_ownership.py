@@ -17,7 +17,7 @@ import trimaran
 from tests import servers
 from tests.compatibility.released.released_build import package_path, released_build
 from tests.plugins.client.embedded.programs import DEADLINE_S
-from tests.plugins.client.shared.hosts import holding, hosts, replace_host, until
+from tests.plugins.client.host.shared.hosts import holding, hosts, replace_host, until
 from tests.plugins.tasks.backup.live import archived, cli, logged, newest_catalog, remove_claims
 from trimaran import StorageError, errors, open_node_blocking, open_store_blocking
 from trimaran.node import WriteGate

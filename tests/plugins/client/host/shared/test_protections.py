@@ -17,7 +17,7 @@ import pytest
 import trimaran
 from tests.compatibility.released.released_build import package_path, released_build
 from tests.plugins.client.embedded.programs import DEADLINE_S
-from tests.plugins.client.shared.hosts import guest, has_limit, holding, hosts, releases, replace_host, until
+from tests.plugins.client.host.shared.hosts import guest, has_limit, holding, hosts, releases, replace_host, until
 from tests.plugins.tasks.backup.live import cli
 from trimaran import errors, open_node_blocking, open_store_blocking
 from trimaran.hooks.policy import Observer

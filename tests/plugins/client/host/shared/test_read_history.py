@@ -13,9 +13,9 @@ import trimaran
 from tests import servers
 from tests.compatibility.released.released_build import package_path, released_build
 from tests.plugins.client.embedded.programs import DEADLINE_S
-from tests.plugins.client.shared.hosts import holding, releases, replace_host, until
-from tests.plugins.client.shared.read_history import QUIET, History, WrongRead, check, paused, reply
-from tests.plugins.client.shared.readers import KEYS
+from tests.plugins.client.host.shared.hosts import holding, releases, replace_host, until
+from tests.plugins.client.host.shared.read_history import QUIET, History, WrongRead, check, paused, reply
+from tests.plugins.client.host.shared.readers import KEYS
 from trimaran import Put
 from trimaran.client import Permission
 

@@ -12,7 +12,7 @@ import trio
 import trimaran
 from tests.compatibility.released.released_build import package_path, released_build
 from tests.plugins.client.embedded.programs import DEADLINE_S
-from tests.plugins.client.shared.hosts import guest, has_host, holding, hosts, refusal, until
+from tests.plugins.client.host.shared.hosts import guest, has_host, holding, hosts, refusal, until
 from tests.servers import child_environment
 from trimaran import errors, open_node_blocking, open_store_blocking
 from trimaran_host.closed_store import guest_settings

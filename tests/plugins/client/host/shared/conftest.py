@@ -1,6 +1,6 @@
 import pytest
 
-from tests.plugins.client.shared.hosts import until
+from tests.plugins.client.host.shared.hosts import until
 from trimaran_host.shared import decision
 
 

@@ -9,7 +9,7 @@ import pytest
 
 import trimaran
 from tests.plugins.client.embedded.programs import DEADLINE_S, run
-from tests.plugins.client.shared.hosts import has_host, holding, hosts, replace_host, until
+from tests.plugins.client.host.shared.hosts import has_host, holding, hosts, replace_host, until
 from trimaran import ConfigError, StorageError, StoreConflictError, open_store_blocking
 
 

@@ -6,7 +6,7 @@ import socket
 import pytest
 
 import trimaran
-from tests.plugins.client.shared.hosts import until
+from tests.plugins.client.host.shared.hosts import until
 from tests.plugins.order.server import one_postgres
 from tests.plugins.tasks.backup.live import cli
 from trimaran import open_store_blocking

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.plugins.client.shared.hosts import has_host
+from tests.plugins.client.host.shared.hosts import has_host
 from tests.servers import child_environment
 
 

@@ -8,7 +8,7 @@ from collections import defaultdict
 from enum import Enum, auto
 from typing import NamedTuple
 
-from tests.plugins.client.shared.run_in_memory import DIGESTS, Files, Memory, Turn, replay
+from tests.plugins.client.host.shared.run_in_memory import DIGESTS, Files, Memory, Turn, replay
 from trimaran_host.shared.decision import Role, Step
 
 #: The model's own knowledge of what each of the settings protects.

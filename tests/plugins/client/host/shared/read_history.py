@@ -17,8 +17,8 @@ from multiprocessing import Pipe
 from pathlib import Path
 
 from tests.plugins.client.embedded.programs import DEADLINE_S
-from tests.plugins.client.shared.hosts import has_host, hosts, until
-from tests.plugins.client.shared.readers import KEYS
+from tests.plugins.client.host.shared.hosts import has_host, hosts, until
+from tests.plugins.client.host.shared.readers import KEYS
 from tests.servers import child_environment
 from trimaran import Delete, Put, open_store_blocking
 from trimaran_client.file_locks import is_locked

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.plugins.client.shared.hosts import hosts, until
+from tests.plugins.client.host.shared.hosts import hosts, until
 from tests.plugins.tasks.backup.live import cli
 from trimaran import open_node_blocking, open_store_blocking
 

@@ -6,7 +6,7 @@ import sys
 import pytest
 
 import trimaran
-from tests.plugins.client.shared.hosts import has_host, until
+from tests.plugins.client.host.shared.hosts import has_host, until
 from tests.servers import child_environment
 from trimaran_host.shared.head_start import head_start
 from trimaran_host.shared.run_directory import RunDirectory

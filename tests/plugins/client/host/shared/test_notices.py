@@ -7,7 +7,7 @@ from unittest.mock import Mock
 import pytest
 
 from tests.build import REPOSITORY
-from tests.plugins.client.shared.hosts import until
+from tests.plugins.client.host.shared.hosts import until
 from trimaran import open_store_blocking
 from trimaran_client.system import SYSTEM
 from trimaran_host.shared.notices import PASSING, NoticeLog, NoticeReader

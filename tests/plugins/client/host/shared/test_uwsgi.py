@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.plugins.client.shared.hosts import until
+from tests.plugins.client.host.shared.hosts import until
 
 pytestmark = pytest.mark.long
 

@@ -10,7 +10,7 @@ import pytest
 import trimaran
 from tests import servers
 from tests.plugins.client.embedded.programs import DEADLINE_S, run
-from tests.plugins.client.shared.hosts import has_host, holding, hosts, until
+from tests.plugins.client.host.shared.hosts import has_host, holding, hosts, until
 from trimaran import errors, open_store_blocking
 from trimaran_host.shared.restarts import Restarts
 from trimaran_host.shared.run_directory import RunDirectory, leases_of

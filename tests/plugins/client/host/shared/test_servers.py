@@ -14,7 +14,7 @@ import pytest
 
 import trimaran
 from tests.plugins.client.embedded.programs import DEADLINE_S
-from tests.plugins.client.shared.hosts import has_host, hosts, until
+from tests.plugins.client.host.shared.hosts import has_host, hosts, until
 from tests.servers import REPOSITORY, child_environment, free_port
 
 pytestmark = pytest.mark.long

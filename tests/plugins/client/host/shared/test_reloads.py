@@ -11,7 +11,7 @@ import pytest
 import trimaran
 from tests.compatibility.released.released_build import package_path, released_build
 from tests.plugins.client.embedded.programs import DEADLINE_S
-from tests.plugins.client.shared.hosts import (
+from tests.plugins.client.host.shared.hosts import (
     counting,
     has_host,
     has_limit,

@@ -9,7 +9,7 @@ import pytest
 
 import trimaran
 from tests.plugins.client.embedded.programs import DEADLINE_S
-from tests.plugins.client.shared.hosts import replace_host, until
+from tests.plugins.client.host.shared.hosts import replace_host, until
 from trimaran import errors
 from trimaran.api import messages as pb
 from trimaran_host.shared.differences import differences

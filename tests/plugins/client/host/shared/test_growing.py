@@ -8,7 +8,7 @@ from contextlib import ExitStack, contextmanager
 import pytest
 
 from tests.plugins.client.embedded.programs import DEADLINE_S
-from tests.plugins.client.shared.hosts import counting, has_host, has_limit, holding, refusal, replace_host, until
+from tests.plugins.client.host.shared.hosts import counting, has_host, has_limit, holding, refusal, replace_host, until
 from tests.plugins.order.server import one_postgres
 from tests.servers import child_environment, free_port, running, trimaran
 from trimaran import StartupError, StoreConflictError, connect_blocking, errors, open_store_blocking

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.plugins.client.shared.interleavings import Search
+from tests.plugins.client.host.shared.interleavings import Search
 from tests.system.mutations.inject import Mutation, mutated
 from trimaran_host.shared.decision import Role, Step
 

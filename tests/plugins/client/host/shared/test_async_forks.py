@@ -5,7 +5,7 @@ from textwrap import dedent
 import pytest
 
 from tests.plugins.client.embedded.programs import run
-from tests.plugins.client.shared.hosts import has_host
+from tests.plugins.client.host.shared.hosts import has_host
 
 pytestmark = pytest.mark.long
 

@@ -13,7 +13,7 @@ import pytest
 
 import trimaran
 from tests.plugins.client.embedded.programs import DEADLINE_S, run
-from tests.plugins.client.shared.hosts import has_host, holding, hosts, replace_host, until
+from tests.plugins.client.host.shared.hosts import has_host, holding, hosts, replace_host, until
 from trimaran import errors
 
 HOLDER = """
