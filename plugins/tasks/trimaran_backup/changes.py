@@ -100,6 +100,8 @@ class Changes:
         run, ownership = self._run, self._run.ownership
         root = await run.in_thread(ownership.look)
         found = [each for each in reversed(root.folders.values()) if each.cluster_id == own.cluster_id]
+        if run.memory.begun:  # a retry must not return to the folder that it has left
+            found = [each for each in found if each.id != run.memory.left_id]
         if ownership.gate is not None:  # a copy of this directory may have begun a newer one
             found.sort(key=lambda each: each.id != ownership.tenure.timeline_id)
         for timeline in found:
@@ -137,6 +139,7 @@ class Changes:
         existing = list(root.folders.values())
         if run.memory.begun is None:
             if ownership.tenure.timeline_id in root.folders:
+                run.memory.left_id = ownership.tenure.timeline_id
                 await run.in_thread(run.heads.leave)
                 await run.in_thread(partial(ownership.leave_folder, root, run.environment.new_timeline_id()))
             number = existing[-1].number + 1 if existing else 1

@@ -65,6 +65,7 @@ class Memory:
 
     Attributes:
         begun: a new timeline until it is written to. A failed upload may still arrive, so a retry must use the same one.
+        left_id: the timeline that it last left for a new one.
         abandoned: the IDs of timelines to which another history has written.
         complete_id: the ID of the timeline whose tip could be restored when the last run ended.
         is_reviewed: a review has finished, and no later one was interrupted.
@@ -74,6 +75,7 @@ class Memory:
     gaps: int = 0
     ages: Ages = field(default_factory=Ages)
     begun: Timeline | None = None
+    left_id: str = ""
     abandoned: set[str] = field(default_factory=set)
     complete_id: str = ""
     is_reviewed: bool = False

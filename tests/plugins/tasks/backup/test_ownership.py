@@ -262,16 +262,23 @@ def test_standby_does_not_take_a_vanished_archive_for_a_closed_owner(tmp_path):
 
 
 def test_store_without_a_claim_steps_down_when_it_hears_the_owner(monkeypatch, caplog):
-    with node("old") as old:
-        archived("backup")
-        with monkeypatch.context() as full:
-            full.setattr(Directory, "create", Mock(side_effect=ArchiveError("the bucket is full")))
-            full.setattr(ownership, "SILENCE_S", 0.2)
-            (new := node("new")).put("k", b"")
-            full.setattr(ownership, "SILENCE_S", 1e9)
-        with new:
-            until(lambda: logged(caplog, "backup_displaced"))
-            assert old.increment("runs") == 1
+    def refuse_claims(folder, name, create=Directory.create):
+        if name.startswith("claim-"):
+            raise ArchiveError("the bucket is full")
+        return create(folder, name)
+
+    with cut_off(monkeypatch) as connected:
+        old = node("old", backup_interval="1h")
+        until(lambda: (found := newest_catalog("backup")) and found.is_complete)
+    monkeypatch.setattr(Directory, "create", refuse_claims)
+    monkeypatch.setattr(ownership, "SILENCE_S", 0.2)
+    with old, node("new") as new:
+        new.put("k", b"")
+        connected.set()
+        until(lambda: logged(caplog, "backup_displaced"))
+        with pytest.raises(errors.ApiError, match="another store has taken over"):
+            new.put("refused", b"")
+        assert old.increment("runs") == 1
 
 
 def test_store_without_a_claim_continues_while_the_archive_is_unreachable(monkeypatch):
@@ -392,6 +399,23 @@ def test_store_that_leaves_its_folder_ends_its_heartbeat_there(tmp_path, monkeyp
         store.increment("runs")
         until(lambda: list(tmp_path.glob("backup/002-*")))
         assert store.increment("runs") == 2
+
+
+def test_store_does_not_return_to_the_folder_that_it_has_left(tmp_path, monkeypatch):
+    async def fail_after_leaving(run):
+        runs.append(run)
+        if len(runs) == 2:
+            raise ArchiveError("unreachable")
+        await keeper.settle(run)
+
+    runs = []
+    monkeypatch.setattr("trimaran_backup.changes.settle", fail_after_leaving)
+    with node("data", backup_interval="1s") as store:
+        archived("backup")
+        runs[0].memory.abandoned.add(read_tenure(tmp_path / "data").timeline_id)
+        store.increment("runs")
+        [folder] = until(lambda: list(tmp_path.glob("backup/002-*")))
+        assert read_tenure(tmp_path / "data").timeline_id in folder.name
 
 
 def test_start_without_backup_restore_forgets_that_a_standby_gave_up(tmp_path, monkeypatch):
