@@ -300,7 +300,9 @@ def token_setting(setting: str | AuthPlugin) -> tuple[str | AuthPlugin, dict[str
     """Parse `--auth-token` (etcd's syntax, name and options): `jwt,pub-key=...,sign-method=...`. Raises ConfigError."""
     if isinstance(setting, AuthPlugin):
         return setting, {}
-    name, *parts = (setting or AUTH_TOKENS).split(",")
+    if "," not in setting:  # splitting would turn a GivenName into a plain one
+        return setting or AUTH_TOKENS, {}
+    name, *parts = setting.split(",")
     options: dict[str, str] = {}
     for part in parts:
         option, equals, value = part.partition("=")
