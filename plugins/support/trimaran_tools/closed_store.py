@@ -21,7 +21,9 @@ from trimaran_tools.stored_state import Replay, ReplayError, member_count
 
 
 @contextmanager
-def read_closed_store(source: Path, plugin_options: Mapping[str, Mapping[str, Any]]) -> Iterator[ReadState]:
+def read_closed_store(
+    source: Path, plugin_options: Mapping[str, Mapping[str, Any]], plugins: Plugins | None = None
+) -> Iterator[ReadState]:
     """Blocks. Raises RestoreError, StorageError, PluginError, OSError."""
     claimed = read_format(source)
     with temporary_folder() as folder, ExitStack() as stack:
@@ -35,7 +37,7 @@ def read_closed_store(source: Path, plugin_options: Mapping[str, Mapping[str, An
         try:
             with locked(source):
                 copy_directory(source, config.data_dir, None)
-            stores = stack.enter_context(closing(open_directory(config, Plugins())))
+            stores = stack.enter_context(closing(open_directory(config, plugins or Plugins())))
             _apply_log(stores, source)
         except (SalvageError, ReplayError) as error:
             raise RestoreError(str(error)) from error
