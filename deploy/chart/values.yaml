@@ -10,8 +10,9 @@ image:
 backend: raft
 replicas: 3
 clusterDomain: cluster.local
-# More flags for `trimaran serve`, such as --auto-compaction-retention=1h.
+# More flags for `trimaran serve`, such as --auto-compaction-retention=1h. The restore job gets those about storage.
 extraArgs: []
+# For the members and both jobs, as in a container's spec.
 extraEnv: []
 # The members' configuration file, in TOML. It must not have the settings that other values control, such as URLs and TLS.
 config: ""

@@ -87,3 +87,38 @@
 - --peer-client-cert-auth
 {{- end }}
 {{- end }}
+
+{{/* The flags of extraArgs that decide how data is stored, for the restore job. A value may be the next argument. */}}
+{{- define "trimaran.storageArgs" -}}
+{{- $flag := "^--?(storage|log-storage|wrappers|plugin-option|wal-dir|config-file)" }}
+{{- $pending := "" }}
+{{- range .Values.extraArgs }}
+{{- $word := toString . }}
+{{- if $pending }}
+{{- $word = printf "%s=%s" $pending $word }}
+{{- end }}
+{{- $pending = ternary $word "" (regexMatch (printf "%s$" $flag) $word) }}
+{{- if regexMatch (printf "%s=" $flag) $word }}
+- {{ regexReplaceAll "^--?" $word "--" | quote }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{/*
+The variables of a job: those of the first member, whose name its options may contain.
+They would override the credentials in backup.envSecretName, so those are left out if it is set.
+*/}}
+{{- define "trimaran.jobEnv" -}}
+{{- $pod := printf "%s-0" (include "trimaran.name" .) -}}
+- {name: POD_NAME, value: {{ quote $pod }}}
+{{- range .Values.extraEnv }}
+{{- if eq (dig "valueFrom" "fieldRef" "fieldPath" "" .) "metadata.name" }}
+- {name: {{ quote .name }}, value: {{ quote $pod }}}
+{{- else if not (and $.Values.backup.envSecretName (regexMatch "^(AWS_(ACCESS_KEY_ID|SECRET_ACCESS_KEY|SESSION_TOKEN)|ETCDCTL_(USER|PASSWORD))$" .name)) }}
+- {{ toJson . }}
+{{- end }}
+{{- end }}
+{{- if .Values.backup.caSecretName }}
+- {name: AWS_CA_BUNDLE, value: /etc/trimaran/s3-ca/ca.crt}
+{{- end }}
+{{- end }}

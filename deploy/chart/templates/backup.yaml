@@ -4,6 +4,24 @@
 {{- if $tls.requireClientCertificate }}
 {{- $_ := required "backup.clientCertificateSecretName is required with tls.client.requireClientCertificate" $backup.clientCertificateSecretName }}
 {{- end }}
+{{- /* The files that extraEnv may name. Not claims: a member on another node may hold them. */}}
+{{- $volumes := list }}
+{{- $mounts := list }}
+{{- range $number, $volume := .Values.extraVolumes }}
+{{- if or .secret .configMap .projected }}
+{{- $name := printf "extra-%d" $number }}
+{{- $volumes = append $volumes (set (deepCopy .) "name" $name) }}
+{{- range $.Values.extraVolumeMounts }}
+{{- if and (eq .name $volume.name) (not (has (clean .mountPath) (list "/etc/trimaran/ca" "/etc/trimaran/client"))) }}
+{{- $mounts = append $mounts (set (deepCopy .) "name" $name) }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- if or .Values.config .Values.files }}
+{{- $volumes = append $volumes (dict "name" "config" "configMap" (dict "name" (printf "%s-config" (include "trimaran.name" .)))) }}
+{{- $mounts = append $mounts (dict "name" "config" "mountPath" "/etc/trimaran/config" "readOnly" true) }}
+{{- end }}
 apiVersion: batch/v1
 kind: CronJob
 metadata:
@@ -51,10 +69,8 @@ spec:
               envFrom:
                 - secretRef: {name: {{ quote . }}}
               {{- end }}
-              {{- if $backup.caSecretName }}
               env:
-                - {name: AWS_CA_BUNDLE, value: /etc/trimaran/s3-ca/ca.crt}
-              {{- end }}
+                {{- include "trimaran.jobEnv" . | nindent 16 }}
               resources: {{ toJson $backup.resources }}
               volumeMounts:
                 - {name: tmp, mountPath: /tmp}
@@ -70,7 +86,13 @@ spec:
                 {{- if $backup.caSecretName }}
                 - {name: s3-ca, mountPath: /etc/trimaran/s3-ca, readOnly: true}
                 {{- end }}
+                {{- range ternary $mounts list (not (empty $.Values.extraEnv)) }}
+                - {{ toJson . }}
+                {{- end }}
           volumes:
+            {{- range ternary $volumes list (not (empty $.Values.extraEnv)) }}
+            - {{ toJson . }}
+            {{- end }}
             - {name: tmp, emptyDir: {}}
             {{- with .Values.encryption.secretName }}
             - name: encryption

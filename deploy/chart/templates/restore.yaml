@@ -58,6 +58,7 @@ spec:
             - --wrappers=encrypted
             - --plugin-option=wrapper.encrypted.key_file=/etc/trimaran/encryption/data.key
             {{- end }}
+            {{- include "trimaran.storageArgs" . | nindent 12 }}
             {{- range .Values.restore.extraArgs }}
             - {{ quote . }}
             {{- end }}
@@ -65,10 +66,8 @@ spec:
           envFrom:
             - secretRef: {name: {{ quote . }}}
           {{- end }}
-          {{- if .Values.backup.caSecretName }}
           env:
-            - {name: AWS_CA_BUNDLE, value: /etc/trimaran/s3-ca/ca.crt}
-          {{- end }}
+            {{- include "trimaran.jobEnv" . | nindent 12 }}
           resources: {{ toJson .Values.resources }}
           volumeMounts:
             - {name: data, mountPath: /var/lib/trimaran}
