@@ -14,3 +14,4 @@ class TestStorage(StorageContract):
 class TestKernel(KernelContract):
     start_method = "spawn"
     storage = "rocksdb"
+    check_operations = True

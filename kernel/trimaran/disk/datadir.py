@@ -1,8 +1,8 @@
 """The data directory: its lock, and its owner.
 
 Owns two small files next to the stores. `lock` is locked with flock while the directory is in use, and names the
-process. `format` marks the directory as trimaran's, and names the plugins whose stores are in it. Knows nothing of the
-stores' files. The runtime opens the directory before any store, and closes it after the last one.
+process. `format` marks the directory as trimaran's, has its ID, and names the plugins whose stores are in it. Knows nothing
+of the stores' files. The runtime opens the directory before any store, and closes it after the last one.
 As in etcd, a new data directory may contain unrelated files; `format` lists them, and they are left alone.
 Invariants: a refused directory stays unchanged; `format` is replaced atomically, never edited.
 """
@@ -18,6 +18,7 @@ from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from types import TracebackType
 
+from trimaran.disk.directory_id import ID_LINE, checked_id, new_directory_id
 from trimaran.disk.forks import release_in_children
 from trimaran.disk.fsync import fsync_dir, fsync_file, replace_file  # noqa: F401 - 0.1.0 offered `fsync_file` here
 from trimaran.disk.listing import is_system_file, names_in
@@ -109,8 +110,7 @@ class DataDir:
             )
         if selected:
             wanted[_WRAPPERS] = selected
-        if _UNRELATED in found:
-            wanted[_UNRELATED] = found[_UNRELATED]
+        wanted |= {role: name for role, name in found.items() if role != _WRAPPERS}
         if found == wanted or used:
             return
         try:
@@ -119,7 +119,25 @@ class DataDir:
             raise StorageError(f"data directory {self.path} cannot be used: {error.strerror or error}") from error
 
     def _has_stores(self) -> bool:
-        return bool(in_use(set(os.listdir(self.path)) - {_FORMAT, *_unrelated(self.path)}))
+        return bool(self._contents())
+
+    def _contents(self) -> list[str]:
+        return in_use(set(os.listdir(self.path)) - {_FORMAT, *_unrelated(self.path)})
+
+    def is_new(self) -> bool:
+        """Whether it has no files of a member or a store, though a refused start may have left others. Raises OSError."""
+        names = set(self._contents()) - {LOG_LINK, "fixtures"}
+        return all(name.startswith("trimaran.") for name in names)
+
+    def directory_id(self) -> str | None:
+        """See `StorageOptions.directory_id`. Raises OSError."""
+        lines = {role: name for role, name in read_format(self.path).items() if role != _UNRELATED}
+        return checked_id(lines, self.path / _FORMAT)
+
+    def take_id(self, made: Path) -> None:
+        """Take the ID of the data directory `made`, whose stores replace those here. Raises OSError."""
+        if taken := read_format(made).get(ID_LINE):
+            _write_format(self.path, read_format(self.path) | {ID_LINE: taken})
 
     def log_dir(self, wal_dir: Path | None) -> Path:
         """The directory of the log: this one, or the target of its link `log-dir`, which `wal_dir` creates at the first
@@ -280,7 +298,7 @@ def check_no_failed_restore(path: Path) -> None:
 def _mark_ours(path: Path) -> None:
     if _check_ours(path):
         unrelated = in_use(os.listdir(path))
-        _write_format(path, {_UNRELATED: json.dumps(unrelated)} if unrelated else {})
+        _write_format(path, {ID_LINE: new_directory_id(), **({_UNRELATED: json.dumps(unrelated)} if unrelated else {})})
 
 
 def _check_unused(path: Path) -> None:
@@ -354,7 +372,7 @@ def _write_format(path: Path, found: dict[str, str]) -> None:
     if _WRAPPERS in found:
         version = FORMAT_VERSION
     text = f"{_MAGIC} {version}\n" + "".join(f"{role} {name}\n" for role, name in sorted(found.items()))
-    if (path / _FORMAT).exists() and (path / _FORMAT).read_text(encoding="utf-8") == text:
+    if (path / _FORMAT).exists() and (path / _FORMAT).read_text(encoding="utf-8", errors="replace") == text:
         return
     replace_file(path / _FORMAT, text.encode())
 

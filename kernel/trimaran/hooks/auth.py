@@ -26,6 +26,7 @@ from typing import Any, NamedTuple, Protocol, Self, runtime_checkable
 
 from trimaran.failures import StartupError
 from trimaran.hooks.log import Logger
+from trimaran.metrics.family import Family
 
 #: Version of this interface. A plugin declares the version it was written for; any other is refused when it is loaded.
 AUTH_API_VERSION = 1
@@ -218,6 +219,10 @@ class AuthOptions:
 
     `now` is a monotonic clock in seconds, `unix_time` the time of day; both may be called at any time. `token_ttl_s` is
     `--auth-token-ttl`.
+
+    Attributes:
+        add_metrics: adds counters and gauges to /metrics. The function that it is given runs on the member's thread.
+        on_close: runs a job on a thread when the member has stopped, or failed to start.
     """
 
     data_dir: Path
@@ -226,6 +231,10 @@ class AuthOptions:
     unix_time: Callable[[], float]
     token_ttl_s: float = 300.0
     options: Any = None
+    add_metrics: Callable[[Callable[[], Iterable[Family]]], None] = field(
+        default=lambda _collect: None, compare=False, repr=False
+    )
+    on_close: Callable[[Callable[[], None]], None] = field(default=lambda _job: None, compare=False, repr=False)
 
 
 @dataclass(frozen=True, slots=True)

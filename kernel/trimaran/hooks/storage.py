@@ -33,6 +33,8 @@ from pathlib import Path
 from typing import Any, NamedTuple, Protocol, cast, runtime_checkable
 
 from trimaran.failures import StartupError
+from trimaran.hooks.log import Logger, QuietLog
+from trimaran.metrics.family import Family
 from trimaran.mvcc.batch import WriteBatch
 from trimaran.mvcc.revision import Revision
 from trimaran.order import Entry, HardState
@@ -296,10 +298,25 @@ class StorageOptions:
     """The kernel's settings for a storage plugin. `options` is the plugin's own table, validated by its dataclass.
 
     The directory is renamed when it is complete after a restore: a store on a server must not be found by its name.
+
+    Attributes:
+        directory_id: 32 lower-case hexadecimal digits that name this directory's data on a server. Log and state get the
+            same. It is None for a directory from before release 0.7. If it is damaged, using it raises StorageError.
+        add_metrics: adds counters and gauges to /metrics, until the store is opened again. The function that it is given
+            runs on the loop's thread, possibly during a write.
     """
 
     data_dir: Path
     options: Any = None
+    directory_id: str | None = field(default=None, compare=False)
+    log: Logger = field(default=QuietLog(), compare=False, repr=False)
+    add_metrics: Callable[[Callable[[], Iterable[Family]]], None] = field(
+        default=lambda _collect: None, compare=False, repr=False
+    )
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        """The logger and the metrics stay in the member's process."""
+        return StorageOptions, (self.data_dir, self.options, self.directory_id)
 
 
 @dataclass(frozen=True, slots=True)
@@ -310,7 +327,7 @@ class StoragePlugin:
     `on_disk` is False for a plugin that keeps nothing when the process ends. A store on a server keeps its data: the data
     directory then has only the member's identity.
     `state_files` are glob patterns for the state's files in the data directory. A repair moves them away and opens an empty
-    store. Without them, it calls `install` on the damaged one.
+    store. Without them, it calls `install` on the damaged one, which must therefore still open.
     """
 
     name: str

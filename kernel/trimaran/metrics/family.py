@@ -7,7 +7,7 @@ meaning.
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from enum import StrEnum
 from typing import NamedTuple, cast
 
@@ -61,9 +61,27 @@ def named(name: str, help: str, label: str, value: str) -> Family:
     return Family(name, FamilyKind.GAUGE, help, (label,), (Sample((value,), 1),))
 
 
+#: A plugin's function that returns its current metrics.
+Collect = Callable[[], Iterable[Family]]
+
+
+def merged(families: Iterable[Family]) -> Iterable[Family]:
+    """One family for each name, and one sample for each set of labels: Prometheus rejects duplicates. The first wins."""
+    found: dict[str, Family] = {}
+    for family in families:
+        first = found.setdefault(family.name, family)
+        if first is not family and first.labels == family.labels:
+            known = {labels for labels, _ in first.samples}
+            more = [each for each in family.samples if each[0] not in known]
+            found[family.name] = first._replace(samples=[*first.samples, *more])
+    return found.values()
+
+
 def checked_family(family: Family) -> Family:
     """Raises for a counter or gauge that would break all of /metrics."""
     if not all(re.fullmatch("[a-zA-Z_][a-zA-Z0-9_]*", name) for name in (family.name, *family.labels)):
         raise ValueError(f"{family.name!r} or one of its labels is not a valid metric name")
     samples = [Sample(tuple(map(str, labels)), float(cast(float, value))) for labels, value in family.samples]
+    if any(len(labels) != len(family.labels) for labels, _ in samples):
+        raise ValueError(f"a sample of {family.name} does not have one value for each label")
     return Family(family.name, FamilyKind(family.kind), str(family.help), family.labels, samples)

@@ -216,7 +216,8 @@ class Node(Failures):
         return Condition(alarms, member.has_leader, member.is_learner, stopped, self._write_problem(), is_repairing)
 
     def figures(self) -> Sequence[Family]:
-        return [*self._parts.metrics(self), *self.policies.metrics(), *(self.tasks.metrics() if self.tasks else ())]
+        of_plugins = self.policies.metrics(self._stores.collectors.all())
+        return [*self._parts.metrics(self), *of_plugins, *(self.tasks.metrics() if self.tasks else ())]
 
     def follow(self) -> RequestTraces:
         return self.member.start_tracing(time.time_ns)
@@ -481,7 +482,7 @@ async def open_node(
                 config = parts.self_signed(config)
             serves_clients = config.listen_client_urls or len(config.frontends) > 1
             frontends = parts.frontends(config, plugins) if serves_clients else None
-            auth = open_plugins(config, plugins, log)
+            auth = open_plugins(config, plugins, log, policies)
             initial = [KnownPeer(0, url) for urls in config.initial_peer_urls().values() for url in urls]
             peers = Peers(config, plugins, log, initial if config.clustered else ())
             try:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from base64 import b64encode
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any, BinaryIO, Final
@@ -21,7 +21,9 @@ from trimaran_cli.deployment.remedies import after_salvage
 from trimaran_cli.offline import OfflineCommand
 from trimaran_cli.settings import members_file, warn_of_unused_member_settings
 from trimaran_cli.storage_flags import data_flags
-from trimaran_cli.values import Urls, UserFile, UserPath
+from trimaran_cli.values import Parsed, Urls, UserFile, UserPath
+from trimaran_settings.model import SETTINGS
+from trimaran_settings.plugin_options import with_option_flags
 from trimaran_support.text import is_utf16, without_bom
 from trimaran_tools.salvage.report import Report, SalvageError
 from trimaran_tools.salvage.run import DEFAULT_BUMP, Salvaged
@@ -54,6 +56,12 @@ _DIRECTORY: Final = UserPath(file_okay=False, path_type=Path)
 )
 @data_flags
 @click.option(
+    "--source-plugin-option",
+    type=Parsed(SETTINGS["plugin_option"].syntax),
+    multiple=True,
+    help="Like --plugin-option, but only for SOURCE. For a backend whose options say where its data is.",
+)
+@click.option(
     "--bump-revision",
     type=click.IntRange(min=1),
     show_default=f"{DEFAULT_BUMP} if anything current is lost or doubtful",
@@ -73,6 +81,7 @@ _DIRECTORY: Final = UserPath(file_okay=False, path_type=Path)
 def salvage(
     source: Path,
     target: Path,
+    source_plugin_option: Sequence[tuple[str, Any]],
     bump_revision: int | None,
     root_password_file: BinaryIO | None,
     accept_unverified_auth: bool,
@@ -92,7 +101,9 @@ def salvage(
         raise click.UsageError("--root-password-file and --accept-unverified-auth cannot be combined")
     warn_of_unused_member_settings(click.get_current_context(), into_log=False)
     try:
-        run = partial(run_salvage, source, _config(target, flags), root_password=_password(root_password_file))
+        config, password = _config(target, flags), _password(root_password_file)
+        options = with_option_flags(config.plugin_options, source_plugin_option)
+        run = partial(run_salvage, source, config, root_password=password, source_options=options)
         salvaged = trio.run(partial(run, bump_revision=bump_revision, accept_unverified_auth=accept_unverified_auth))
     except ConfigError as error:
         raise click.UsageError(str(error)) from error

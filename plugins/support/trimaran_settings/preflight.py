@@ -68,14 +68,15 @@ async def check_plugins(config: NodeConfig, plugins: Plugins, log: Logger) -> No
     for storage in storage_plugins(config, plugins):
         make_options(storage, config.plugin_options.get(f"storage.{storage.name}", {}))
     for name in config.observers:
-        make_options(plugins.load(_KINDS["observer"], str(name)), config.plugin_options.get(f"observer.{name}", {}))
+        if isinstance(name, str):
+            observer = plugins.load(_KINDS["observer"], name)
+            make_options(observer, config.plugin_options.get(f"observer.{observer.name}", {}))
     open_wrappers(config, plugins, log)
     PARTS.services(config, plugins, log)
     if config.tasks:
         PARTS.tasks(config, plugins, log)
-    open_plugins(config, plugins, log)
-    async with open_policies(replace(config, observers=()), plugins, log, PARTS.observers):
-        pass
+    async with open_policies(replace(config, observers=()), plugins, log, PARTS.observers) as policies:
+        open_plugins(config, plugins, log, policies)
     joins_unlisted = config.initial_cluster_state == AUTO and config.name not in config.initial_peer_urls()
     if order.open_consensus is not None and read_identity(config.data_dir) is None and not joins_unlisted:
         await checked_initial_cluster(config)

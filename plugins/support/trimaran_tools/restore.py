@@ -19,6 +19,7 @@ from typing import NamedTuple
 import trio
 
 from trimaran.hooks.loader import Plugins
+from trimaran.hooks.storage import StorageError
 from trimaran.mvcc.batch import WriteBatch
 from trimaran.mvcc.revision import Revision
 from trimaran.order import ConfState, HardState
@@ -27,7 +28,7 @@ from trimaran.runtime.base.config import NodeConfig
 from trimaran.runtime.cluster.initial_cluster import checked_initial_cluster
 from trimaran.runtime.storage.identity import Identity, write_identity
 from trimaran.runtime.storage.repair_files import write_peers
-from trimaran.runtime.storage.stores import Stores, open_stores
+from trimaran.runtime.storage.stores import Stores, leftover_data, open_stores
 from trimaran.state import cluster_version, leases, membership, meta, times
 from trimaran.state.deadline import DEADLINES_SINCE
 from trimaran.state.dump import DumpError
@@ -48,6 +49,14 @@ _ENTRY_TERM = 0
 
 #: Reads a state from its beginning: the buckets at once, and the records during iteration.
 ReadState = Callable[[], tuple[Pairs, Iterator[Revision]]]
+
+
+class LeftoverError(RestoreError):
+    """The target's store is not empty, because its backend keeps data outside the directory."""
+
+    def __init__(self, target: Path, backend: str) -> None:
+        super().__init__(leftover_data(target, backend))
+        self.backend = backend
 
 
 class StateSource(NamedTuple):
@@ -115,9 +124,7 @@ async def restore_state(
         with NewDirectory(target, "restore", config.wal_dir) as new:
             made = new.folder / "data"
             with source.open(new.folder) as read:
-                restored = await _fill(
-                    read, replace(config, data_dir=made), plugins or Plugins(), bump_revision, cluster_id
-                )
+                restored = await _fill(read, config, made, plugins or Plugins(), bump_revision, cluster_id)
             new.put_in_place(made)
     except (OSError, DumpError, BoltError) as error:
         raise RestoreError(f"cannot restore {source.name} into {target}: {error}") from error
@@ -147,19 +154,28 @@ def run_restore(
     )
 
 
-async def _fill(read: ReadState, config: NodeConfig, plugins: Plugins, bump: int, cluster_id: int = 0) -> Restored:
+async def _fill(
+    read: ReadState, config: NodeConfig, made: Path, plugins: Plugins, bump: int, cluster_id: int
+) -> Restored:
+    target, config = config.data_dir, replace(config, data_dir=made)
     stores = open_stores(config, plugins)
     try:
-        if stores.data_dir is None:
+        if stores.data_dir is None or stores.openers is None:
             raise RestoreError(f"{stores.summary} keeps nothing on disk, so there is nothing to restore into")
         contents = stores.log.load()
-        used = contents.entries or contents.start_index or stores.state.revisions((0, 0), 1)
-        if used or any(True for _ in stores.state.scan(meta.BUCKET)):
-            # The directory is new, but a store may be on a server.
+        if stores.state.revisions((0, 0), 1) or any(True for _ in stores.state.scan(meta.BUCKET)):
+            raise LeftoverError(target, stores.openers.state_backend)
+        if contents.entries or contents.start_index:
+            raise LeftoverError(target, stores.openers.log_backend)
+        try:
+            restored = _install(stores, read, config, bump, cluster_id)
+        except (RestoreError, StorageError, OSError, DumpError, BoltError) as error:
+            if stores.openers.state_files:
+                raise
             raise RestoreError(
-                f"the store already has data ({stores.summary}): choose another location in the plugin's options"
-            )
-        restored = _install(stores, read, config, bump, cluster_id)
+                f"cannot restore into {target}: {error}. If the storage backend ({stores.summary}) uses a server, it may "
+                f"have left data there, for the directory ID {stores.data_dir.directory_id()}"
+            ) from error
         # With the identity file, startup detects if this data is gone, or if the storage options point elsewhere.
         write_identity(config.data_dir, Identity(restored.member_id, restored.cluster_id), restored=True)
         return restored

@@ -1,6 +1,7 @@
 """Replaces the store in a data directory by one that was restored beside it. Everything here blocks, and raises OSError.
 
 The directory and its file `format` stay in place, because the clients of a shared store would take anything else for its end.
+The directory's ID goes with the old store, and the new store brings its own.
 Invariants: the old store is untouched until the new one is complete. The next start finishes an interrupted swap.
 """
 
@@ -53,17 +54,19 @@ def finish_swap(data_dir: Path) -> Path | None:
     """Returns where the old store is now, if it is kept. Also raises StorageError if a node has the directory open."""
     if not (data_dir / _FOLDER).exists():
         return None
-    with open_data_dir(data_dir, tighten=False):
+    with open_data_dir(data_dir, tighten=False) as held:
         ready, emptied, homes = data_dir / _FOLDER / _READY, data_dir / _FOLDER / _EMPTIED, _homes(data_dir)
         old_name = ready.read_text() if ready.exists() else ""
         if ready.exists() and not emptied.exists():
             for home in homes:
                 new = set(os.listdir(home / _FOLDER / "new"))
                 _move(home, home / _FOLDER / "old", [name for name in os.listdir(home) if _is_of_store(name, new)])
-            shutil.copy(data_dir / "format", data_dir / _FOLDER / "old")
+            replace_file(data_dir / _FOLDER / "old" / "format", (data_dir / "format").read_bytes())
             if homes[1:] and old_name and not (link := data_dir / _FOLDER / "old" / LOG_LINK).is_symlink():
                 link.symlink_to(homes[1] / ASIDE / old_name)
             replace_file(emptied, b"")
+        if ready.exists():
+            held.take_id(data_dir / _FOLDER / "new")
         for home in homes if ready.exists() else ():
             _move(
                 home / _FOLDER / "new",

@@ -21,6 +21,7 @@ from trimaran_testing.storage import StateStoreContract as StateStoreContract
 from trimaran_testing.storage import StorageContract as StorageContract
 from trimaran_testing.storage import Stores as Stores
 from trimaran_testing.storage import open_wrapped as open_wrapped
+from trimaran_testing.storage import options_for as options_for
 from trimaran_testing.tasks import TaskContract as TaskContract
 from trimaran_testing.tasks import TaskExample as TaskExample
 from trimaran_testing.transport import PeerTransportContract as PeerTransportContract

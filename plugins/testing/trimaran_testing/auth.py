@@ -18,10 +18,11 @@ import string
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 from dataclasses import replace
 from pathlib import Path
 from types import MappingProxyType
-from typing import Any, ClassVar, NamedTuple, NoReturn
+from typing import Any, ClassVar, NamedTuple, NoReturn, cast
 from unittest import SkipTest
 
 from trimaran.hooks import auth as seam
@@ -39,7 +40,7 @@ from trimaran.hooks.auth import (
 )
 from trimaran.hooks.loader import PluginError, make_options
 from trimaran_testing.loop import LongestTurn, check_turns
-from trimaran_testing.promises import equal, fail, promised, short
+from trimaran_testing.promises import CLOSERS, equal, fail, promised, short
 from trimaran_testing.recording import KeptLog
 from trimaran_testing.renamed import RenamedTests
 
@@ -133,6 +134,7 @@ class AuthContract(RenamedTests, ABC):
             lambda: clock.now_s,
             lambda: clock.unix_time_s,
             options=make_options(provider.plugin, provider.options),
+            on_close=cast("Any", CLOSERS.get(ExitStack()).callback),
         )
         return _Member(provider, options)
 

@@ -15,7 +15,9 @@ contract is incomplete or the kernel has a bug: please report it.
 
 from __future__ import annotations
 
+import shutil
 from collections.abc import Awaitable, Callable, Mapping
+from contextlib import closing
 from functools import partial
 from pathlib import Path
 from typing import Any, ClassVar
@@ -24,19 +26,26 @@ from unittest import SkipTest
 import trio
 
 from trimaran.api import errors
+from trimaran.failures import StartupError
 from trimaran.hooks.loader import Plugins
 from trimaran.hooks.storage import StoragePlugin
+from trimaran.mvcc.batch import WriteBatch
+from trimaran.node import NodeConfig, open_directory
 from trimaran_client.client import Client
 from trimaran_client.embedded.backend import EmbeddedBackend
+from trimaran_client.recipes.snapshot import save_snapshot
 from trimaran_client.requests import Delete, Get, Key, Put
 from trimaran_client.values import EventKind, KeyValue
 from trimaran_host.embedded.opening import EmbeddedNode, open_node
 from trimaran_settings.keywords import resolve
-from trimaran_testing.cluster import QuietLog, open_cluster
+from trimaran_testing.cluster import LocalCluster, QuietLog, launch_cluster, open_cluster
 from trimaran_testing.promises import equal, fail
+from trimaran_testing.recording import KeptLog
 from trimaran_testing.renamed import RenamedTests
 from trimaran_testing.spawned import forks_if_needed, spawned
 from trimaran_tools.check import check_data_dir
+from trimaran_tools.restore import run_restore
+from trimaran_tools.snapshot_file import RestoreError
 
 #: A test that takes longer than this has hung.
 _DEADLINE_S = 60.0
@@ -44,6 +53,7 @@ _KEYS = 200
 #: The number of writes after which a node is killed, and the number of kills.
 _KILLED_AFTER = 40
 _KILLS = 3
+_DAMAGED_BYTES = 32
 
 
 class KernelContract(RenamedTests):
@@ -53,11 +63,13 @@ class KernelContract(RenamedTests):
     #: The backend for the log; "" selects the default for `storage`.
     log_storage: ClassVar[str | StoragePlugin] = ""
     plugin_options: ClassVar[Mapping[str, Mapping[str, Any]]] = {}
+    #: Also test a restore, a rejoin and a repair. A backend on a server passes them if it uses the directory's ID.
+    check_operations: ClassVar[bool] = False
 
     def settings(self, folder: Path) -> dict[str, Any]:
         """Settings for a node with its data in `folder`. The same folder always gives the same member.
 
-        Override it for a backend on a remote server: each folder needs its own namespace there.
+        Override it for a backend on a server that ignores the directory's ID: each folder needs its own namespace there.
         """
         return {
             "data_dir": folder,
@@ -239,9 +251,7 @@ class KernelContract(RenamedTests):
 
     def test_joining_member_receives_all_data(self, tmp_path: Path) -> None:
         """The new member's state store installs a snapshot of the other member's."""
-
-        def settings(member: str) -> dict[str, Any]:
-            return {name: value for name, value in self.settings(tmp_path / member).items() if name != "data_dir"}
+        settings = partial(self._member_settings, tmp_path)
 
         async def main() -> None:
             with trio.fail_after(_DEADLINE_S):
@@ -256,10 +266,106 @@ class KernelContract(RenamedTests):
 
         trio.run(main)
 
+    def _member_settings(self, folder: Path, member: str) -> dict[str, Any]:
+        return {name: value for name, value in self.settings(folder / member).items() if name != "data_dir"}
+
+    # --- operations
+
+    def _check_operations(self) -> None:
+        if not self.check_operations:
+            raise SkipTest("set check_operations = True to test a restore, a rejoin and a repair")
+        self._check_on_disk()
+
+    def test_restore_replaces_a_directory_and_keeps_the_old_data(self, tmp_path: Path) -> None:
+        """As in `trimaran cluster restore`, the old directory is moved aside, and the settings stay the same."""
+        self._check_operations()
+        path, snapshot, seen = tmp_path / "data", tmp_path / "snapshot.db", {}
+
+        async def fill(node: EmbeddedNode) -> None:
+            await _fill(node)
+            await save_snapshot(node, snapshot)
+            seen["restored"] = await _everything(node)
+            await node.put("later", b"v")
+            seen["old"] = await _everything(node)
+
+        async def compare(which: str, node: EmbeddedNode) -> None:
+            equal(await _everything(node), seen[which], f"the {which} data")
+
+        self._run(path, fill)
+        old = path.rename(tmp_path / "old")
+        try:
+            run_restore(snapshot, resolve(self.settings(path)).config)
+        except RestoreError as error:
+            fail(f"the restore failed: {error}")
+        self._run(path, partial(compare, "restored"))
+        shutil.rmtree(path)
+        self._run(old.rename(path), partial(compare, "old"))
+
+    def test_member_that_lost_its_directory_rejoins(self, tmp_path: Path) -> None:
+        async def rejoin(cluster: LocalCluster, member_id: int) -> None:
+            shutil.rmtree(tmp_path / "m3")
+            await cluster.clients["m1"].cluster.remove(member_id)
+            await cluster.clients["m1"].cluster.add(["local://m3:1"])
+            cluster.add("m3", **self._member_settings(tmp_path, "m3"))
+
+        self._expect_return(tmp_path, rejoin, repairs=0)
+
+    def test_member_repairs_a_damaged_state(self, tmp_path: Path) -> None:
+        async def damage(cluster: LocalCluster, _member_id: int) -> None:
+            await trio.to_thread.run_sync(_damage_state, cluster.configs["m3"])
+            cluster.launch(cluster.configs["m3"])
+
+        self._expect_return(tmp_path, damage, repairs=1)
+
+    def _expect_return(
+        self, folder: Path, launch: Callable[[LocalCluster, int], Awaitable[None]], repairs: int
+    ) -> None:
+        """Stop m3 of three members. After `launch`, it must have the same data as the others."""
+        self._check_operations()
+        log = KeptLog()
+
+        async def main() -> None:
+            prompt = {"strict_reconfig_check": False}  # or a new cluster refuses changes of members for some seconds
+            settings = {name: self._member_settings(folder, name) | prompt for name in ("m1", "m2", "m3")}
+            with trio.fail_after(_DEADLINE_S):
+                async with launch_cluster(settings, folder, log) as cluster:
+                    await _fill(cluster.clients["m3"])
+                    member_id = cluster.nodes["m3"].status().member_id
+                    await cluster.stop("m3")
+                    await launch(cluster, member_id)
+                    await cluster.until(lambda: "m3" in cluster.nodes)
+                    third, first = cluster.clients["m3"], cluster.clients["m1"]
+                    await third.put("after", b"v")
+                    equal(await _everything(third), await _everything(first), "the data on two members")
+                    equal(sum(event == "repair_finished" for event, _ in log.lines), repairs, "the number of repairs")
+
+        try:
+            trio.run(main)
+        except* StartupError as group:
+            fail(f"the member did not start: {group.exceptions!r}")
+
     def _expect_sound(self, path: Path) -> None:
         config = resolve(self.settings(path)).config
         report = trio.run(check_data_dir, config)
         equal([str(problem) for problem in report.problems], [], "problems that `trimaran check` finds")
+
+
+def _damage_state(config: NodeConfig) -> None:
+    """Write a stray pair, which also damages a state on a server. Then invert the start of each file that this changed."""
+
+    def files() -> dict[Path, bytes]:
+        return {each: each.read_bytes() for each in config.data_dir.rglob("*") if each.is_file()}
+
+    before, batch = files(), WriteBatch()
+    batch.put("meta", b"stray", b"v")
+    with closing(open_directory(config, Plugins())) as opened:
+        state = getattr(opened.state, "inner", opened.state)  # below the kernel's checksums
+        state.commit(batch)
+        state.sync()
+    for file, data in files().items():
+        if data != before.get(file):
+            file.write_bytes(bytes(byte ^ 0xFF for byte in data[:_DAMAGED_BYTES]) + data[_DAMAGED_BYTES:])
+    (config.data_dir / "repairing").touch()  # a new cluster may have no checksums yet
 
 
 async def _fill(node: Client) -> None:

@@ -6,11 +6,15 @@ pytest does not rewrite asserts of installed modules, so all messages are built 
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import ExitStack
+from contextvars import ContextVar
 from functools import wraps
 from typing import Any, NamedTuple, NoReturn, TypeVar
 
 _Test = TypeVar("_Test", bound=Callable[..., Any])
 _SHOWN_CHARACTERS = 600
+#: Runs its callbacks at the end of the current test that is marked with `promised`.
+CLOSERS: ContextVar[ExitStack] = ContextVar("closers")
 
 
 class Promise(NamedTuple):
@@ -37,7 +41,9 @@ def promised(source: Any, words: str) -> Callable[[_Test], _Test]:
         def kept(*args: Any, **kwargs: Any) -> Any:
             __tracebackhide__ = True  # pytest leaves this frame out of tracebacks
             try:
-                return test(*args, **kwargs)
+                with ExitStack() as closers:
+                    closers.callback(CLOSERS.reset, CLOSERS.set(closers))
+                    return test(*args, **kwargs)
             except Exception as error:
                 error.add_note(str(promise))
                 raise

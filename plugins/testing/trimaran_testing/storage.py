@@ -22,11 +22,13 @@ from abc import abstractmethod
 from collections.abc import Callable, Sequence
 from contextlib import closing
 from functools import partial
+from hashlib import sha256
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import ClassVar, NamedTuple
+from typing import Any, ClassVar, NamedTuple
 from unittest import SkipTest
 
+from trimaran.disk.directory_id import new_directory_id
 from trimaran.hooks import storage as seam
 from trimaran.hooks.loader import Plugins, make_options
 from trimaran.hooks.storage import LogStore, StateStore, StorageError, StorageLockedError, StorageOptions
@@ -48,6 +50,7 @@ __all__ = [
     "content_of",
     "entry",
     "open_wrapped",
+    "options_for",
     "record",
     "run_of",
     "tombstone",
@@ -67,6 +70,8 @@ _KEPT_BATCHES = 5
 _KEYS = 10
 #: The number of writes tried on a full disk. One that still succeeds had enough space.
 _WRITES_MAX = 60
+#: Incompressible. If a directory is smaller than half of it after a write, the store is on a server.
+_PROBE = random.Random(0).randbytes(100_000)  # noqa: S311 -- replayable
 
 
 class _Crashes:
@@ -74,6 +79,7 @@ class _Crashes:
 
     on_disk: ClassVar[bool | None] = None
     kills: ClassVar[int] = 6
+    check_operations: ClassVar[bool] = False
 
     def _check_on_disk(self, path: Path) -> None:
         if self.on_disk is None:
@@ -86,6 +92,18 @@ class _Crashes:
 
     @abstractmethod
     def _outlives_its_process(self, path: Path) -> bool: ...
+
+    def _expect_lock(
+        self, path: Path, fill: Callable[[Path], LogStore | StateStore], read: Callable[[Path], object]
+    ) -> None:
+        if not self.check_operations:
+            raise SkipTest("set check_operations = True to test the lock")
+        self._check_on_disk(path)
+        with closing(fill(path)):
+            if sum(each.stat().st_size for each in path.rglob("*") if each.is_file()) > len(_PROBE) // 2:
+                raise SkipTest("the store has its files in the data directory, which the kernel locks")
+            with spawned(self, partial(_try_to_read, read, path)) as child:
+                equal(child.rest(), ["locked"], "the result in a second process while the first has the store open")
 
     def _until_killed(self, child: Forked, chance: random.Random) -> tuple[int, int]:
         """The highest numbers that the child reported as done and as synced, up to its end."""
@@ -109,6 +127,16 @@ class _LogCrashTests(_Crashes, LogStoreTests):
         log, contents = self._loaded(path)
         log.close()
         return bool(contents.entries)
+
+    @promised(seam, "A store on a server keeps a second process out by a lock there")
+    @forks_if_needed
+    def test_log_on_a_server_locks_out_a_second_process(self, tmp_path: Path) -> None:
+        def fill(path: Path) -> LogStore:
+            log, _ = self._loaded(path)
+            log.append([entry(1, data=_PROBE)], None)
+            return log
+
+        self._expect_lock(tmp_path, fill, self._loaded)
 
     @promised(seam.LogStore.append, "on return both survive a power failure, or StorageError is raised")
     @forks_if_needed
@@ -219,6 +247,20 @@ class _StateCrashTests(_Crashes, StateStoreTests):
         with closing(self._open_state(path)) as state:
             return state.get("meta", b"applied") is not None
 
+    @promised(seam, "A store on a server keeps a second process out by a lock there")
+    @forks_if_needed
+    def test_state_on_a_server_locks_out_a_second_process(self, tmp_path: Path) -> None:
+        def fill(path: Path) -> StateStore:
+            state = self._open_state(path)
+            state.commit(batch_of([], {"meta": {b"probe": _PROBE}}))
+            state.sync()
+            return state
+
+        self._expect_lock(tmp_path, fill, self._read_probe)
+
+    def _read_probe(self, path: Path) -> bytes | None:
+        return self._open_state(path).get("meta", b"probe")
+
     @promised(seam.StateStore.commit, "after a crash no batch may be there without all earlier ones")
     @forks_if_needed
     def test_kill_leaves_a_prefix_of_the_batches(self, tmp_path: Path) -> None:
@@ -280,8 +322,8 @@ class _StateCrashTests(_Crashes, StateStoreTests):
 class LogStoreContract(_LogCrashTests):
     """Subclass it with `open`, for a log without a state store. Paths are new directories.
 
-    `on_disk` and `kills` are as in `StorageContract`. If `on_disk` is not set, the suite checks whether data outlives
-    the process that wrote it.
+    `on_disk`, `kills` and `check_operations` are as in `StorageContract`. If `on_disk` is not set, the suite checks
+    whether data outlives the process that wrote it.
     """
 
     @abstractmethod
@@ -294,8 +336,8 @@ class LogStoreContract(_LogCrashTests):
 class StateStoreContract(_StateCrashTests):
     """Subclass it with `open`, for a state store without a log. Paths are new directories.
 
-    `on_disk` and `kills` are as in `StorageContract`. If `on_disk` is not set, the suite checks whether data outlives
-    the process that wrote it.
+    `on_disk`, `kills` and `check_operations` are as in `StorageContract`. If `on_disk` is not set, the suite checks
+    whether data outlives the process that wrote it.
     """
 
     @abstractmethod
@@ -316,14 +358,19 @@ class Stores(NamedTuple):
         self.state.close()
 
 
+def options_for(path: Path, options: Any = None) -> StorageOptions:
+    """What a member would give a backend in this directory. The same path always has the same `directory_id`."""
+    return StorageOptions(path, options, new_directory_id(sha256(bytes(path)).hexdigest()))
+
+
 def open_wrapped(wrapper: Wrapper, path: Path, storage: str = "sqlite") -> Stores:
     """The stores of an installed storage plugin, with its default options, behind `wrapper`."""
     state_plugin = Plugins().storage(storage)
     log_plugin = Plugins().storage(state_plugin.default_log or storage)
     if state_plugin.open_state is None or log_plugin.open_log is None:
         raise ValueError(f"storage plugin {storage!r} does not provide both a log and a state store")
-    state = wrapper.wrap_state(state_plugin.open_state(StorageOptions(path, make_options(state_plugin, {}))))
-    return Stores(wrapper.wrap_log(log_plugin.open_log(StorageOptions(path, make_options(log_plugin, {})))), state)
+    state = wrapper.wrap_state(state_plugin.open_state(options_for(path, make_options(state_plugin, {}))))
+    return Stores(wrapper.wrap_log(log_plugin.open_log(options_for(path, make_options(log_plugin, {})))), state)
 
 
 class StorageContract(_LogCrashTests, _StateCrashTests):
@@ -332,6 +379,7 @@ class StorageContract(_LogCrashTests, _StateCrashTests):
     Attributes:
         on_disk: False for a plugin that is not persistent; then no processes are killed.
         kills: the number of processes that are killed while they write.
+        check_operations: also test that a log or a state on a server is locked there, each by itself.
     """
 
     on_disk: ClassVar[bool | None] = True
@@ -382,17 +430,12 @@ class StorageContract(_LogCrashTests, _StateCrashTests):
         if any(path.is_file() for path in tmp_path.rglob("*")):
             stores.close()
             raise SkipTest("the store has its files in the data directory")
-        with closing(stores), spawned(self, partial(self._open_second, tmp_path)) as child:
+        with closing(stores), spawned(self, partial(_try_to_read, self._load_both, tmp_path)) as child:
             reported = child.rest()
         equal(reported, ["locked"], "the result in a second process while the first has the stores open")
 
-    def _open_second(self, path: Path, emit: Callable[[str], None]) -> None:
-        try:
-            self.open(path).log.load()
-        except StorageLockedError:
-            emit("locked")
-        else:
-            emit("opened")
+    def _load_both(self, path: Path) -> None:
+        self.open(path).log.load()
 
     # --- damage
 
@@ -440,6 +483,15 @@ class StorageContract(_LogCrashTests, _StateCrashTests):
             emit(f"refused {str(error)[:200]!r}")
             return
         emit("read")
+
+
+def _try_to_read(read: Callable[[Path], object], path: Path, emit: Callable[[str], None]) -> None:
+    try:
+        read(path)
+    except StorageLockedError:
+        emit("locked")
+    else:
+        emit("opened")
 
 
 def _write_until_refused(

@@ -10,6 +10,7 @@ import shutil
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from pathlib import Path
 from typing import ClassVar
 
@@ -253,30 +254,28 @@ class LogStoreTests(RenamedTests, ABC):
         live = tmp_path / "live"
         live.mkdir()
         power = PowerCut(live)
-        log, _ = self._loaded(live)
-        for last in range(1, 13):
-            log.append(run_of(last, last, term=last), HardState(last, _MEMBER, last - 1))
+        with closing(self._loaded(live)[0]) as log:
+            for last in range(1, 13):
+                log.append(run_of(last, last, term=last), HardState(last, _MEMBER, last - 1))
+                power.look()
+                expected = [entry(index, index) for index in range(1, last + 1)]
+                self._expect_after_cut(power, tmp_path / str(last), expected, HardState(last, _MEMBER, last - 1))
+            log.append([entry(5, 20, bytes(100_000))], None)
             power.look()
-            expected = [entry(index, index) for index in range(1, last + 1)]
-            self._expect_after_cut(power, tmp_path / str(last), expected, HardState(last, _MEMBER, last - 1))
-        log.append([entry(5, 20, bytes(100_000))], None)
-        power.look()
-        expected = [*(entry(index, index) for index in range(1, 5)), entry(5, 20, bytes(100_000))]
-        self._expect_after_cut(power, tmp_path / "replaced", expected, HardState(12, _MEMBER, 11))
-        log.close()
+            expected = [*(entry(index, index) for index in range(1, 5)), entry(5, 20, bytes(100_000))]
+            self._expect_after_cut(power, tmp_path / "replaced", expected, HardState(12, _MEMBER, 11))
 
     @promised(LogStore.reset, "Durable on return.")
     def test_a_reset_survives_a_power_cut(self, tmp_path: Path) -> None:
         live = tmp_path / "live"
         live.mkdir()
         power = PowerCut(live)
-        log, _ = self._loaded(live)
-        log.append(run_of(1, 9), HardState(1, 1, 8))
-        power.look()
-        log.reset(100, 7, HardState(7, _MEMBER, 100))
-        power.look()
-        self._expect_after_cut(power, tmp_path / "left", [], HardState(7, _MEMBER, 100))
-        log.close()
+        with closing(self._loaded(live)[0]) as log:
+            log.append(run_of(1, 9), HardState(1, 1, 8))
+            power.look()
+            log.reset(100, 7, HardState(7, _MEMBER, 100))
+            power.look()
+            self._expect_after_cut(power, tmp_path / "left", [], HardState(7, _MEMBER, 100))
 
     def _expect_after_cut(self, power: PowerCut, path: Path, entries: Sequence[Entry], hard_state: HardState) -> None:
         log, contents = self._loaded(power.leave(path))

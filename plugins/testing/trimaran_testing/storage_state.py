@@ -501,47 +501,47 @@ class StateStoreTests(RenamedTests, ABC):
         live = tmp_path / "live"
         live.mkdir()
         power = PowerCut(live)
-        store = self._open_state(live)
-        store.sync()
-        synced, chance = 0, random.Random(1)  # noqa: S311 -- replayable
-        for number in range(1, 25):
-            store.commit(batch_of([record(number, sub, size=1500) for sub in range(3)], {"b": {b"n": b"%d" % number}}))
-            if number % 6 == 0:
-                store.sync()
-                synced = number
-            power.look()
-            luck = (lambda: False) if number % 2 else (lambda: chance.random() < 0.5)
-            left = self._open_state(power.leave(tmp_path / str(number), luck))
-            found = int(left.get("b", b"n") or b"0")
-            if not synced <= found <= number:
-                fail(
-                    f"batch {found} is the last one after a power cut, but {synced} was synced, and {number} committed"
+        with closing(self._open_state(live)) as store:
+            store.sync()
+            synced, chance = 0, random.Random(1)  # noqa: S311 -- replayable
+            for number in range(1, 25):
+                store.commit(
+                    batch_of([record(number, sub, size=1500) for sub in range(3)], {"b": {b"n": b"%d" % number}})
                 )
-            expected = [record(each, sub, size=1500) for each in range(1, found + 1) for sub in range(3)]
-            equal(content_of(left.snapshot())[1], expected, f"records after a power cut, up to batch {found}")
-            left.close()
-        store.close()
+                if number % 6 == 0:
+                    store.sync()
+                    synced = number
+                power.look()
+                luck = (lambda: False) if number % 2 else (lambda: chance.random() < 0.5)
+                left = self._open_state(power.leave(tmp_path / str(number), luck))
+                found = int(left.get("b", b"n") or b"0")
+                if not synced <= found <= number:
+                    fail(
+                        f"batch {found} is the last one after a power cut, but {synced} was synced, and {number} committed"
+                    )
+                expected = [record(each, sub, size=1500) for each in range(1, found + 1) for sub in range(3)]
+                equal(content_of(left.snapshot())[1], expected, f"records after a power cut, up to batch {found}")
+                left.close()
 
     @promised(StateStore.install, "Replace the whole content, atomically and durably.")
     def test_an_install_survives_a_power_cut(self, tmp_path: Path) -> None:
         live = tmp_path / "live"
         live.mkdir()
         power = PowerCut(live)
-        store = self._open_state(live)
-        store.commit(batch_of([record(main) for main in range(2, 50)], {"b": {b"k": b"old"}}))
-        store.sync()
-        power.look()
-        installed = [record(main, size=500) for main in range(60, 400)]
-        store.install({"b": [(b"k", b"new")]}, installed)
-        power.look()
-        left = self._open_state(power.leave(tmp_path / "left"))
-        equal(
-            content_of(left.snapshot()),
-            ({"b": [(b"k", b"new")]}, installed),
-            "content after an install and a power cut",
-        )
-        left.close()
-        store.close()
+        with closing(self._open_state(live)) as store:
+            store.commit(batch_of([record(main) for main in range(2, 50)], {"b": {b"k": b"old"}}))
+            store.sync()
+            power.look()
+            installed = [record(main, size=500) for main in range(60, 400)]
+            store.install({"b": [(b"k", b"new")]}, installed)
+            power.look()
+            left = self._open_state(power.leave(tmp_path / "left"))
+            equal(
+                content_of(left.snapshot()),
+                ({"b": [(b"k", b"new")]}, installed),
+                "content after an install and a power cut",
+            )
+            left.close()
 
     @promised(seam, "A store is opened on one thread and used on others.")
     def test_a_state_store_can_be_used_on_any_thread(self, tmp_path: Path) -> None:

@@ -104,7 +104,7 @@ def test_a_placeholder_file_leaves_the_directory_unused(name: str, tmp_path: Pat
     (tmp_path / name).write_bytes(b"")
     with open_data_dir(tmp_path) as data_dir:
         data_dir.claim(log="segments", state="sqlite")
-    assert (tmp_path / "format").read_text().splitlines()[1:] == ["log segments", "state sqlite"]
+    assert (tmp_path / "format").read_text().splitlines()[2:] == ["log segments", "state sqlite"]
     assert (tmp_path / name).exists()
 
 

@@ -10,6 +10,7 @@ import pytest
 import trio
 
 from tests.plugins.order.memory import ThreadedLog, plugin_over
+from tests.plugins.storage.on_server import on_server
 from trimaran.api.errors import NoLeader, Stopped
 from trimaran.hooks.order import SharedLogError
 from trimaran.hooks.storage import StorageCorruptError, StorageError, StorageForeignError, StorageLockedError
@@ -112,6 +113,31 @@ def test_a_restarted_member_fetches_what_it_missed_and_no_snapshot(site, storage
     assert site.run(storage=storage) == {b"a": b"1", b"b": b"2"}
     assert site.loads == 0
     assert "started_from_cache" in site.events
+
+
+@pytest.mark.parametrize(("options", "places"), [({}, 2), ({"database": "cache"}, 1)])
+def test_a_cache_on_a_server_is_reused_and_rebuilt(site, tmp_path, options, places):
+    site.settings = on_server(tmp_path / "server", **options)
+    site.run({"k": b"v"})
+    assert (site.run(), site.loads) == ({b"k": b"v"}, 0)
+    shutil.rmtree(site.cache)
+    assert (site.run(), site.loads) == ({b"k": b"v"}, 1)
+    assert len(list((tmp_path / "server").iterdir())) == places
+
+
+def test_a_new_cache_does_not_overwrite_the_state_of_a_member(site, tmp_path):
+    async def get(*puts):
+        async with open_node(data_dir=tmp_path / "data", **site.settings) as node:
+            for value in puts:
+                await node.put("k", value)
+            return (await node.get("k")).value
+
+    site.settings = on_server(tmp_path / "server", database="prod")
+    trio.run(get, b"precious")
+    for _ in range(2):
+        with pytest.raises(StorageError, match="'remote' has leftover data"):
+            site.run()
+    assert trio.run(get) == b"precious"
 
 
 def test_a_cache_is_reused_after_a_compaction_and_a_defragmentation(site):

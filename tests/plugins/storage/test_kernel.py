@@ -11,7 +11,9 @@ class TestMemory(KernelContract):
 
 class TestSqlite(KernelContract):
     storage, log_storage = "sqlite", "sqlite"
+    check_operations = True
 
 
 class TestLmdb(KernelContract):
     storage, log_storage = "lmdb", "lmdb"
+    check_operations = True

@@ -5,10 +5,11 @@ from __future__ import annotations
 from trimaran.hooks.storage import LogContents, StorageCorruptError, StorageForeignError, StorageUnrecognizedError
 from trimaran.runtime.cluster.decision import Facts, File, Incarnation, Listing, Log, Mark, Refusal, State
 from trimaran.runtime.cluster.engine import Resources
-from trimaran.runtime.cluster.refusals import REFUSALS
+from trimaran.runtime.cluster.refusals import KEEP_ADVICE, REFUSALS
 from trimaran.runtime.cluster.repair import mismatch, peer_urls
 from trimaran.runtime.storage import identity, repair_files
 from trimaran.runtime.storage.install import is_half_installed
+from trimaran.runtime.storage.stores import leftover_data
 from trimaran.state.machine import Machine
 from trimaran.state.membership import Membership, initial_members
 
@@ -105,15 +106,28 @@ class Findings:
         is_recorded = any(each.incarnation for each in members.all() if each.id == own_id or own_id not in members)
         return Incarnation.LOST if is_recorded else Incarnation.MATCHES
 
+    def _backend_with_leftovers(self) -> str:
+        """The backend that has found data although the directory is new, if any."""
+        openers = self._stores.openers
+        if openers is None or not openers.was_new:
+            return ""
+        if self.facts().state is not State.EMPTY:
+            return openers.state_backend
+        return openers.log_backend
+
     def error(self, refusal: Refusal) -> Exception:
         kind, text = REFUSALS[refusal]
         machine, members, damage = self.machine, self._members, self._stores.damage
         if kind is StorageCorruptError and (isinstance(damage, StorageForeignError) or (machine and not damage)):
             kind = StorageUnrecognizedError  # it may also be intact data of another release or member
+        if backend := self._backend_with_leftovers():
+            is_whole = refusal is Refusal.FILE_DELETED and self.facts().log is Log.CONTINUES
+            text = "{leftover}" + (f". {KEEP_ADVICE}" if is_whole else "")
         is_requested = self.reason == repair_files.REQUESTED
         error = kind(
             text.format(
                 dir=self._path,
+                leftover=leftover_data(self._path, backend),
                 name=self._config.name,
                 own=self.own,
                 own_name=getattr(members.get(self.own.member), "name", ""),

@@ -13,6 +13,9 @@ from trimaran.runtime.storage.repair_files import INTERRUPTED
 from trimaran.runtime.storage.stores import LOG_ADVICE
 
 _DAMAGED: Final = "{dir}: {reason}. The member cannot start: {withdraw}"
+KEEP_ADVICE: Final = (
+    "To keep the data, recreate the file `member` with the two lines `member ID` ({listed}) and `cluster {cluster:x}`"
+)
 
 REFUSALS: Final[dict[Refusal, tuple[type[Exception], str]]] = {
     Refusal.DAMAGED_AND_UNKNOWN: (
@@ -42,8 +45,7 @@ REFUSALS: Final[dict[Refusal, tuple[type[Exception], str]]] = {
     Refusal.FILE_DELETED: (
         StorageForeignError,
         "{dir}/member is missing, but the data is still there: unlike in etcd, deleting `member` does not reset "
-        "a member. To start without data, empty {dir}. To keep the data, recreate the file with the two lines "
-        "`member ID` ({listed}) and `cluster {cluster:x}`",
+        "a member. To start without data, empty {dir}. " + KEEP_ADVICE,
     ),
     Refusal.FILE_REPLACED: (StorageForeignError, "{dir}/member " + REPLACED),
     Refusal.REMOVED: (

@@ -1,6 +1,6 @@
 """Opens and calls the plugins of a running member.
 
-auth.py        passwords, tokens and connection identities
 store_view.py  the state, as policy plugins may read it
 policy.py      authorizers, admission checks and observers
+auth.py        passwords, tokens and connection identities
 """

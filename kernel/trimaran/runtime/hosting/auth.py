@@ -30,6 +30,7 @@ from trimaran.member.access.auth_port import AuthPort, NoProviders
 from trimaran.member.member import Member
 from trimaran.runtime.base.config import AUTH_CALLERS, AUTH_PASSWORDS, AUTH_TOKENS, ConfigError, NodeConfig
 from trimaran.runtime.base.system import SYSTEM
+from trimaran.runtime.hosting.policy import Policies
 
 T = TypeVar("T")
 
@@ -213,15 +214,17 @@ class ClosedProviders(NoProviders):
         """Does nothing: there are no threads."""
 
 
-def open_plugins(config: NodeConfig, plugins: Plugins, log: Logger) -> OpenedPlugins | PluginError:
+def open_plugins(
+    config: NodeConfig, plugins: Plugins, log: Logger, policies: Policies | None = None
+) -> OpenedPlugins | PluginError:
     """Open the configured plugins. Raises ConfigError, PluginError or AuthError for plugins that the configuration
-    names.
+    names. `policies` gets their collectors and closers.
 
     If a default plugin is not installed, its error is returned instead: it only matters if auth is on, which is known
     later.
     """
     try:
-        return _open_all(config, plugins, log)
+        return _open_all(config, plugins, policies or Policies(log))
     except PluginError as error:
         if config.auth_token or config.auth_passwords or config.auth_callers:
             raise
@@ -245,8 +248,8 @@ def make_providers(
     return ClosedProviders(str(opened))
 
 
-def _open_all(config: NodeConfig, plugins: Plugins, log: Logger) -> OpenedPlugins:
-    opening = _Opening(config, plugins, log)
+def _open_all(config: NodeConfig, plugins: Plugins, policies: Policies) -> OpenedPlugins:
+    opening = _Opening(config, plugins, policies)
     tokens = opening.give_tokens(*token_setting(config.auth_token))
     passwords, elsewhere = opening.give_passwords(config.auth_passwords or AUTH_PASSWORDS)
     wanted = config.auth_callers
@@ -256,10 +259,10 @@ def _open_all(config: NodeConfig, plugins: Plugins, log: Logger) -> OpenedPlugin
 
 
 class _Opening:
-    def __init__(self, config: NodeConfig, plugins: Plugins, log: Logger) -> None:
+    def __init__(self, config: NodeConfig, plugins: Plugins, policies: Policies) -> None:
         self._config = config
         self._plugins = plugins
-        self._log = log
+        self._policies = policies
 
     def give_tokens(self, wanted: str | AuthPlugin, options: Mapping[str, Any]) -> Tokens:
         plugin = self._plugins.auth(wanted)
@@ -276,7 +279,7 @@ class _Opening:
 
     def give(self, wanted: str | AuthPlugin, what: str, options: Mapping[str, Any] | None = None) -> Any:
         """The plugin's part of this kind: passwords, tokens or callers."""
-        config = self._config
+        config, policies = self._config, self._policies
         plugin = self._plugins.auth(wanted)
         opener: Callable[[AuthOptions], Any] | None = getattr(plugin, f"open_{what}")
         if opener is None:
@@ -287,11 +290,13 @@ class _Opening:
         return opener(
             AuthOptions(
                 data_dir=config.data_dir,
-                log=self._log,
+                log=policies.log,
                 now=trio.current_time,
                 unix_time=SYSTEM.get().unix_time,
                 token_ttl_s=config.auth_token_ttl_s,
                 options=make_options(plugin, table),
+                add_metrics=lambda collect: policies.collectors.append((plugin.name, collect)),
+                on_close=lambda job: policies.closers.append((plugin.name, job)),
             )
         )
 

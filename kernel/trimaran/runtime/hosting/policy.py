@@ -1,4 +1,7 @@
-"""A node's authorizers, admission checks and observers: opens them, gives them threads, and closes them."""
+"""A node's authorizers, admission checks and observers: opens them, gives them threads, and closes them.
+
+It also runs the metrics collectors of storage and auth plugins, and closes the latter.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +28,7 @@ from trimaran.member.member import Member
 from trimaran.member.parts.peer_rpc_codec import PeerMethod
 from trimaran.member.pipeline.admission import Check
 from trimaran.member.pipeline.pipeline import Pipeline, PolicyPlugins
-from trimaran.metrics.family import Family, FamilyKind, Sample, checked_family, labelled
+from trimaran.metrics.family import Collect, Family, FamilyKind, Sample, checked_family, labelled, merged
 from trimaran.runtime.base.config import RBAC, NodeConfig
 from trimaran.runtime.base.system import SYSTEM
 from trimaran.runtime.hosting.store_view import MemberStoreView
@@ -86,7 +89,7 @@ class Policies:
         self.rules: dict[str, str] = {}
         self.periodic: list[tuple[str, float, Callable[[], None]]] = []
         self.closers: list[tuple[str, Callable[[], None]]] = []
-        self.collectors: list[tuple[str, Callable[[], Iterable[Family]]]] = []
+        self.collectors: list[tuple[str, Collect]] = []
         self._token = trio.lowlevel.current_trio_token()
         self._links: list[Link] = []
         self._checks: list[Check] = []
@@ -271,7 +274,7 @@ class Policies:
         with suppress(trio.RunFinishedError):  # the member has stopped
             self._token.run_sync_soon(lambda: self._arrive(change))
 
-    def metrics(self) -> Iterator[Family]:
+    def metrics(self, others: Iterable[tuple[str, Collect]] = ()) -> Iterator[Family]:
         if self.enforces or self._checks or self._failures:
             failures = {each.name: 0 for kind in (self._links, self._checks) for each in kind} | self._failures
             text = "Times that a plugin raised, timed out or returned an invalid result."
@@ -282,13 +285,13 @@ class Policies:
             samples = [Sample(each, 1) for each in sorted(self.rules.items())]
             text = "The digest of each plugin's rules. It should be the same on all members."
             yield Family("trimaran_policy_rules_info", FamilyKind.GAUGE, text, ("plugin", "digest"), samples)
-        for plugin, collect in self.collectors:
+        families: list[Family] = []
+        for plugin, collect in (*self.collectors, *others):
             try:
-                families = [checked_family(family) for family in collect()]
+                families += [checked_family(family) for family in collect()]
             except BaseException as error:
                 self.failed(plugin, error)
-            else:
-                yield from families
+        yield from merged(families)  # a plugin is opened once for each of its parts
 
 
 def _check_arguments(kind: PluginKind, function: Callable[..., Any]) -> None:
@@ -346,5 +349,5 @@ class _Context:
     def on_close(self, job: Callable[[], None]) -> None:
         self._policies.closers.append((self._name, job))
 
-    def add_metrics(self, collect: Callable[[], Iterable[Family]]) -> None:
+    def add_metrics(self, collect: Collect) -> None:
         self._policies.collectors.append((self._name, collect))

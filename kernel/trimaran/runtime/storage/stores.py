@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
-from typing import Any, Final, NamedTuple, NoReturn, Protocol, cast
+from typing import Any, Final, NamedTuple, NoReturn, Protocol, TypeVar, cast
 
 from trimaran.disk.datadir import DataDir, open_data_dir
 from trimaran.disk.space import check_space_to_defragment
 from trimaran.hooks.loader import PluginError, Plugins, make_options
-from trimaran.hooks.log import Logger
+from trimaran.hooks.log import Logger, QuietLog
 from trimaran.hooks.storage import (
     LogContents,
     LogStore,
@@ -25,6 +25,7 @@ from trimaran.hooks.storage import (
     StoreSize,
     read_revisions,
 )
+from trimaran.metrics.family import Collect
 from trimaran.metrics.member import MemberMetrics
 from trimaran.mvcc.values import UNLIMITED
 from trimaran.platforms import require_posix
@@ -36,12 +37,48 @@ from trimaran.runtime.storage.checked_state import CheckedState
 from trimaran.runtime.storage.spool import IncomingFile, Spool, SpooledSnapshot, WriteSnapshot, write_dump
 from trimaran.runtime.storage.wrappers import NO_WRAPPERS, Wrappers, open_wrappers
 
+T = TypeVar("T")
+
 LOG_ADVICE: Final = (
     "A log cannot be repaired: replace the member if the cluster has others, and otherwise restore a backup "
     "or run `trimaran salvage` (docs/disaster-recovery.md)"
 )
 #: The default value cache is the memory divided by this. The index, responses and the file cache need the rest.
 _MEMORY_PARTS: Final = 4
+
+
+def leftover_data(directory: Path | str, backend: str) -> str:
+    """For a new directory whose store is not empty, because its backend does not use the directory's ID."""
+    return (
+        f"{directory} is new, but the storage backend {backend!r} has leftover data outside that directory. Nothing was "
+        f"overwritten. Choose another location with --plugin-option storage.{backend}.OPTION=VALUE, or remove that data "
+        "if nothing needs it (docs/disaster-recovery.md#state-on-a-server)"
+    )
+
+
+class StoreCollectors:
+    """Opens stores, and keeps the metrics collectors of the latest log and state."""
+
+    def __init__(self) -> None:
+        self._added: dict[str, tuple[str, list[Collect]]] = {}
+
+    def open(self, role: str, backend: str, opener: Callable[[StorageOptions], T], options: StorageOptions) -> T:
+        self.forget(role)
+        added: list[Collect] = []
+        try:
+            store = opener(replace(options, add_metrics=added.append))
+        except (TypeError, AttributeError):
+            str(options.directory_id)  # if it is damaged, this raises the real cause
+            raise
+        self._added[role] = backend, added
+        return store
+
+    def forget(self, role: str) -> None:
+        self._added.pop(role, None)
+
+    def all(self) -> list[tuple[str, Collect]]:
+        """May be called while another thread opens a store."""
+        return [(backend, each) for backend, added in self._added.copy().values() for each in added]
 
 
 @dataclass
@@ -63,6 +100,7 @@ class Stores(StoreJobs):
     openers: Openers | None = None
     #: The layer that verifies the state; None for a state in memory.
     checked: CheckedState | None = None
+    collectors: StoreCollectors = field(default_factory=StoreCollectors)
     _value_worker: Worker | None = field(default=None, init=False)
 
     @property
@@ -89,6 +127,7 @@ class Stores(StoreJobs):
     def reopen_log(self) -> LogContents:
         """Read the log from the disk again, as a start does. Blocks. Raises StorageError."""
         assert self.openers is not None
+        self.collectors.forget("log")
         self.log.close()
         self.log = self.openers.log()
         return self.log.load()
@@ -97,6 +136,7 @@ class Stores(StoreJobs):
         """Close the state, let `dispose` remove its files, and open it again. Blocks. Raises StorageError, OSError."""
         assert self.openers is not None
         state, self.state = self.state, _unopened(StorageError("the state store is being replaced"))
+        self.collectors.forget("state")
         state.close()
         if self.data_dir is not None and self.openers.state_files:
             found = {file for pattern in self.openers.state_files for file in self.data_dir.path.glob(pattern)}
@@ -125,12 +165,18 @@ class Stores(StoreJobs):
 
 
 class Openers(NamedTuple):
-    """The functions that open a directory's stores, with their wrappers. `state_files` is that of the state's plugin."""
+    """The functions that open a directory's stores, with their wrappers. `state_files` is that of the state's plugin.
+
+    `was_new`: the directory had no files of a member or a store when it was opened.
+    """
 
     log: Callable[[], LogStore]
     state: Callable[[], StateStore]
     state_files: Sequence[str]
     is_log_durable: bool
+    log_backend: str = ""
+    state_backend: str = ""
+    was_new: bool = False
 
 
 class _Unopened:
@@ -188,11 +234,17 @@ def open_directory(
     Raises StorageError or PluginError; a refused directory is unchanged.
     """
     require_posix("a store in a directory")
-    return _open(config, plugins, wrappers, to_serve=to_serve)[0]
+    return _open(config, plugins, wrappers, QuietLog(), StoreCollectors(), to_serve=to_serve)[0]
 
 
 def _open(
-    config: NodeConfig, plugins: Plugins, wrappers: Wrappers | None, *, to_serve: bool
+    config: NodeConfig,
+    plugins: Plugins,
+    wrappers: Wrappers | None,
+    logger: Logger,
+    collectors: StoreCollectors,
+    *,
+    to_serve: bool,
 ) -> tuple[OpenDirectory, Openers]:
     state_plugin, log_plugin = storage_plugins(config, plugins)
     state_options, log_options = storage_options(config, state_plugin), storage_options(config, log_plugin)
@@ -205,11 +257,16 @@ def _open(
         if data_dir is not None:
             data_dir.claim(log=log_plugin.name, state=state_plugin.name, wrappers=wrappers.formats)
         log_dir = config.data_dir if data_dir is None else data_dir.log_dir(config.wal_dir)
+        directory_id = None if data_dir is None else data_dir.directory_id()
+        own = StorageOptions(config.data_dir, state_options, directory_id, logger)
         openers = Openers(
-            partial(_open_log, log_plugin, StorageOptions(log_dir, log_options), wrappers),
-            partial(_open_state, state_plugin, StorageOptions(config.data_dir, state_options), wrappers),
+            partial(_open_log, log_plugin, replace(own, data_dir=log_dir, options=log_options), wrappers, collectors),
+            partial(_open_state, state_plugin, own, wrappers, collectors),
             state_plugin.state_files,
             log_plugin.on_disk,
+            log_plugin.name,
+            state_plugin.name,
+            data_dir is not None and data_dir.is_new(),
         )
         try:
             state = openers.state()
@@ -231,21 +288,25 @@ def _open(
     return OpenDirectory(log, state, data_dir, f"state: {state_plugin.name}, log: {log_plugin.name}"), openers
 
 
-def _open_log(plugin: StoragePlugin, options: StorageOptions, wrappers: Wrappers) -> LogStore:
+def _open_log(
+    plugin: StoragePlugin, options: StorageOptions, wrappers: Wrappers, collectors: StoreCollectors
+) -> LogStore:
     assert plugin.open_log is not None
-    return wrappers.log(plugin.open_log(options), on_disk=plugin.on_disk)
+    return wrappers.log(collectors.open("log", plugin.name, plugin.open_log, options), on_disk=plugin.on_disk)
 
 
-def _open_state(plugin: StoragePlugin, options: StorageOptions, wrappers: Wrappers) -> StateStore:
+def _open_state(
+    plugin: StoragePlugin, options: StorageOptions, wrappers: Wrappers, collectors: StoreCollectors
+) -> StateStore:
     assert plugin.open_state is not None
-    state = wrappers.state(plugin.open_state(options), on_disk=plugin.on_disk)
+    state = wrappers.state(collectors.open("state", plugin.name, plugin.open_state, options), on_disk=plugin.on_disk)
     return CheckedState(state) if plugin.on_disk else state
 
 
 def open_stores(config: NodeConfig, plugins: Plugins, log: Logger | None = None, *, to_serve: bool = False) -> Stores:
     """`open_directory`, plus the threads. Raises the same errors."""
-    wrappers = open_wrappers(config, plugins, log)
-    opened, openers = _open(config, plugins, wrappers, to_serve=to_serve)
+    wrappers, collectors = open_wrappers(config, plugins, log), StoreCollectors()
+    opened, openers = _open(config, plugins, wrappers, log or QuietLog(), collectors, to_serve=to_serve)
     arrivals, system = Arrivals(), SYSTEM.get()
     return Stores(
         opened.log,
@@ -258,6 +319,7 @@ def open_stores(config: NodeConfig, plugins: Plugins, log: Logger | None = None,
         arrivals=arrivals,
         wrappers=wrappers,
         openers=openers,
+        collectors=collectors,
         checked=opened.state if isinstance(opened.state, CheckedState) else None,
         value_cache_bytes=value_cache_limit(config, plugins),
     )

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Final, TypeVar
 
@@ -19,6 +19,7 @@ from trimaran.hooks.loader import Plugins
 from trimaran.hooks.log import Logger
 from trimaran.hooks.storage import (
     StateSnapshot,
+    StateStore,
     StorageCorruptError,
     StorageError,
     StorageForeignError,
@@ -31,7 +32,7 @@ from trimaran.mvcc.batch import WriteBatch
 from trimaran.mvcc.revision import Revision
 from trimaran.runtime.base.config import ConfigError, NodeConfig
 from trimaran.runtime.storage.checked_state import CheckedState
-from trimaran.runtime.storage.stores import Stores, storage_options
+from trimaran.runtime.storage.stores import Stores, leftover_data, storage_options
 from trimaran.state import meta
 from trimaran_parts.shared_log.cache_directory import CacheDirectory
 from trimaran_parts.shared_log.progress import Progress, decode_progress
@@ -94,6 +95,7 @@ class StateCache(ForwardingState):
 
     def create(self, number: int) -> None:
         """Replace the cache with an empty one. `number` is 64 random bits. Raises StorageError."""
+        self._stores.collectors.forget("state")
         self._opened.close()
         try:
             self._open(self._directory.new_store(number))
@@ -105,8 +107,12 @@ class StateCache(ForwardingState):
         self._store, self._failure = store, None
         data_dir = self._opened.enter_context(open_data_dir(store))
         data_dir.claim(log="shared", state=self._plugin.name, wrappers=self._wrappers.formats)
-        state = self._open_state(StorageOptions(store, self._options))
+        options = StorageOptions(store, self._options, data_dir.directory_id(), self._log)
+        is_new = data_dir.is_new()
+        state = self._stores.collectors.open("state", self._plugin.name, self._open_state, options)
         try:
+            if is_new and _has_other_data(state):
+                raise StorageError(leftover_data(f"the state cache in {self.path}", self._plugin.name))
             state.sync()  # opens its files for writing, before anything is read from them
             self._presence = Presence(data_dir)
             self._presence.remember()
@@ -208,6 +214,13 @@ class StateCache(ForwardingState):
             snapshot.close()
             raise
         return _CacheSnapshot(snapshot, self.fail)
+
+
+def _has_other_data(state: StateStore) -> bool:
+    """A backend on a server may still have an earlier cache, which can be overwritten. A member's state must not be."""
+    with suppress(*_DAMAGE):
+        return bool(list(state.scan(meta.BUCKET))) and not list(state.scan(BUCKET))
+    return False
 
 
 class _CacheSnapshot(ForwardingSnapshot):

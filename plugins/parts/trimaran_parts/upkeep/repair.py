@@ -140,6 +140,17 @@ class Repair:
         """
         await self._stores.state_worker.run(partial(self._replace, fetched, dispose, make_space))
 
+    def _reopen(self, dispose: Callable[[Sequence[Path]], None]) -> None:
+        try:
+            self._stores.reopen_state(dispose)
+        except StorageCorruptError as error:
+            if (openers := self._stores.openers) is None or openers.state_files:
+                raise
+            raise StorageCorruptError(
+                f"{error}. The storage backend {openers.state_backend!r} declares no state_files, so the repair cannot "
+                "remove its damaged state: move that away yourself, and start the member again"
+            ) from error
+
     def _replace(
         self,
         fetched: FetchedState | None,
@@ -153,7 +164,7 @@ class Repair:
                 applied = dict(pairs[meta.BUCKET]).get(meta.APPLIED_KEY, meta.encode_applied(0, 0))
                 if meta.decode_applied(applied) != fetched.meta[:2]:
                     raise DumpError(f"the snapshot is not of entry {fetched.meta.index}: its sender is faulty")
-            self._stores.reopen_state(dispose)
+            self._reopen(dispose)
             file = fetched.file if fetched else None
             make_space(file.bytes_to_install(self._stores.state) if file and file.is_space_short() else None)
             pairs, revisions = ({}, ()) if fetched is None else read_state(fetched.meta, fetched.file)

@@ -6,11 +6,12 @@ The copy and the scratch store are on the target's disk. The copy is deleted bef
 from __future__ import annotations
 
 import shutil
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, closing, contextmanager
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple, cast
 
 import trio
 
@@ -24,7 +25,7 @@ from trimaran.runtime.base.config import AUTH_PASSWORDS, NodeConfig
 from trimaran.runtime.base.system import SYSTEM
 from trimaran.runtime.storage.stores import storage_options, storage_plugins
 from trimaran.runtime.storage.wrappers import Wrappers, open_wrappers
-from trimaran_tools.restore import ReadState, Restored, StateSource, restore_state
+from trimaran_tools.restore import LeftoverError, ReadState, Restored, StateSource, restore_state
 from trimaran_tools.revision_bump import compacted_at, read_bumped
 from trimaran_tools.salvage.access import AccessChoice
 from trimaran_tools.salvage.files import FORMAT_ADVICE, check_source, copy_directory, locked
@@ -56,9 +57,11 @@ async def salvage(
     root_password: bytes | None = None,
     accept_unverified_auth: bool = False,
     plugins: Plugins | None = None,
+    source_options: Mapping[str, Mapping[str, Any]] | None = None,
 ) -> Salvaged:
     """Make `config.data_dir` from the stopped member's `source`. Both use the storage and wrappers of `config`.
 
+    `source_options` replaces `config.plugin_options` for the source.
     Without `bump_revision`, the revision is raised only if the report is not complete: clients may have seen what is lost.
     The two auth options are used only if users and roles do not verify. Blocks the loop.
     Raises SalvageError, and the errors of `restore_state`; then there is no new directory.
@@ -66,16 +69,17 @@ async def salvage(
     plugins, report, compacted = plugins or Plugins(), Report(), 0
     hash_password = None if root_password is None else partial(_hash, root_password, config, plugins)
     choice = AccessChoice(hash_password, accept_unverified_auth)
+    old = config if source_options is None else replace(config, plugin_options=source_options)
 
     @contextmanager
     def opened(folder: Path) -> Iterator[ReadState]:
         nonlocal compacted
-        wrappers = open_wrappers(config, plugins)
+        wrappers = open_wrappers(old, plugins)
         with closing(open_scratch(folder / "scratch", wrappers)) as scratch:
             copy = folder / "copy"
             copy_directory(source, copy, report)
             try:
-                _rescue(copy, scratch, config, plugins, wrappers, choice, report)
+                _rescue(copy, scratch, old, plugins, wrappers, choice, report)
             except (SalvageError, StorageError, ReplayError) as error:
                 raise SalvageError(str(error).replace(str(copy), str(source))) from error
             report.errors = [error.replace(str(copy), str(source)) for error in report.errors]
@@ -88,7 +92,15 @@ async def salvage(
 
     check_source(source, config.data_dir, config.wal_dir)
     with locked(source):
-        restored = await restore_state(StateSource(str(source), opened), config, plugins=plugins)
+        try:
+            restored = await restore_state(StateSource(str(source), opened), config, plugins=plugins)
+        except LeftoverError as error:
+            raise SalvageError(
+                f"the storage backend {error.backend!r} keeps data outside the directory, and the target's location "
+                "already has some, which may be the source's. Nothing was overwritten. Pass the source's location as "
+                f"--source-plugin-option storage.{error.backend}.OPTION=OLD, and an empty one as --plugin-option "
+                f"storage.{error.backend}.OPTION=NEW"
+            ) from error
     return Salvaged(restored, compacted, report)
 
 
@@ -109,14 +121,13 @@ def _rescue(
             held.claim(log=log_plugin.name, state=state_plugin.name, wrappers=wrappers.formats)
         except StorageForeignError as error:
             raise SalvageError(f"{error}. {FORMAT_ADVICE}") from error
-        state = open_damaged(
-            state_plugin, StorageOptions(copy, storage_options(config, state_plugin)), wrappers, report
-        )
+        options = StorageOptions(copy, storage_options(config, state_plugin), held.directory_id())
+        state = open_damaged(state_plugin, options, wrappers, report)
         stack.callback(state.store.close)
         rescue = Rescue(state, scratch, report)
         log_dir = copy / LOG_LINK if (copy / LOG_LINK).exists() else copy
-        log = read_log(log_plugin, StorageOptions(log_dir, storage_options(config, log_plugin)), wrappers, report)
-        rescue.finish(log, choice)
+        options = replace(options, data_dir=log_dir, options=storage_options(config, log_plugin))
+        rescue.finish(read_log(log_plugin, options, wrappers, report), choice)
 
 
 def _read(scratch: StateStore) -> tuple[Pairs, Iterator[Revision]]:
@@ -137,4 +148,5 @@ def _hash(password: bytes, config: NodeConfig, plugins: Plugins) -> bytes:
         token_ttl_s=config.auth_token_ttl_s,
         options=make_options(plugin, config.plugin_options.get(f"auth.{plugin.name}", {})),
     )
-    return plugin.open_passwords(options).hash(password)
+    with ExitStack() as closers:
+        return plugin.open_passwords(replace(options, on_close=cast("Any", closers.callback))).hash(password)

@@ -15,10 +15,18 @@ from itertools import count
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from trimaran.hooks.storage import StateStore, StorageCorruptError, StorageError, StorageOptions, StoragePlugin
+from trimaran.hooks.storage import (
+    StateStore,
+    StorageCorruptError,
+    StorageError,
+    StorageLockedError,
+    StorageOptions,
+    StoragePlugin,
+)
 from trimaran.hooks.wrapper import ForwardingState
 from trimaran.mvcc.batch import WriteBatch
 from trimaran.mvcc.revision import Revision, in_parts
+from trimaran.runtime.storage.stores import StoreCollectors
 from trimaran.runtime.storage.wrappers import Wrappers
 from trimaran.state import meta
 from trimaran_sqlite.schema import MAIN_MAX, STATE, SUB_MAX
@@ -72,7 +80,9 @@ def open_damaged(plugin: StoragePlugin, options: StorageOptions, wrappers: Wrapp
             strays = partial(leaf_records, copy / _FILE)
         else:
             assert plugin.open_state is not None
-            store = plugin.open_state(options)
+            store = StoreCollectors().open("state", plugin.name, plugin.open_state, options)
+    except StorageLockedError:  # a copy of the directory is in use, and shares the state on a server
+        raise
     except DAMAGE as error:
         if plugin.name == "lmdb" and not isinstance(error, StorageCorruptError):
             raise  # writing the rows has failed

@@ -13,6 +13,7 @@ from random import Random
 from tempfile import mkdtemp
 from typing import Any
 
+from trimaran.disk.directory_id import new_directory_id
 from trimaran.hooks.loader import PluginError, Plugins
 from trimaran.hooks.storage import LogStore, StateStore, StorageOptions, StoragePlugin
 from trimaran.runtime.base.config import NodeConfig
@@ -42,6 +43,7 @@ class PluginDisk:
             )
         self.has_state_files = bool(self._state_plugin.state_files)
         self._folder = folder
+        self._directory_id = new_directory_id()
         self._lives = 0
         self._log: LogStore | None = None
         self._state: StateStore | None = None
@@ -52,7 +54,7 @@ class PluginDisk:
         return self._folder / str(self._lives)
 
     def _options(self, plugin: StoragePlugin) -> StorageOptions:
-        return StorageOptions(self._data_dir, storage_options(self._config, plugin))
+        return StorageOptions(self._data_dir, storage_options(self._config, plugin), self._directory_id)
 
     def open_log(self) -> LogStore:
         assert self._log_plugin.open_log is not None
@@ -75,6 +77,7 @@ class PluginDisk:
     def copy(self) -> PluginDisk:
         config = self._config
         made = PluginDisk(config.storage, Path(mkdtemp(dir=self._folder)), self._plugins, config.plugin_options)
+        made._directory_id = self._directory_id
         shutil.copytree(self._data_dir, made._data_dir, dirs_exist_ok=True)
         return made
 
