@@ -22,6 +22,9 @@ from trimaran.runtime.storage.identity import Identity as Identity
 from trimaran.runtime.storage.identity import read_identity as read_identity
 from trimaran.runtime.storage.stores import OpenDirectory as OpenDirectory
 from trimaran.runtime.storage.stores import open_directory as open_directory
+from trimaran_settings.inventory import encrypting_wrappers as encrypting_wrappers
+from trimaran_settings.inventory import has_plain_backup as has_plain_backup
+from trimaran_settings.inventory import plugin_inventory as plugin_inventory
 from trimaran_settings.preflight import check_plugins as check_plugins
 from trimaran_settings.preflight import is_required_at_start as is_required_at_start
 from trimaran_settings.preflight import selected_plugins as selected_plugins

@@ -8,17 +8,18 @@ Errors are `PluginError`s that say what is installed and what to do.
 
 from __future__ import annotations
 
-import dataclasses
 from collections.abc import Mapping, Sequence
 from typing import Any, Final, Protocol
 
 from trimaran.hooks.auth import AUTH_API_VERSION, AuthPlugin
 from trimaran.hooks.commands import COMMANDS
+from trimaran.hooks.discovery import GivenName as GivenName
 from trimaran.hooks.discovery import Loader
 from trimaran.hooks.discovery import PluginError as PluginError
 from trimaran.hooks.discovery import PluginKind as PluginKind
 from trimaran.hooks.discovery import installed as installed
 from trimaran.hooks.frontend import FRONTEND_API_VERSION, FrontendPlugin
+from trimaran.hooks.option_fields import option_fields
 from trimaran.hooks.option_types import checked
 from trimaran.hooks.order import ORDER_API_VERSION, OrderPlugin
 from trimaran.hooks.pages import PAGES_API_VERSION, PagesPlugin
@@ -109,18 +110,13 @@ def make_options(plugin: Declaration, values: Mapping[str, Any]) -> Any:
             raise PluginError(f"plugin {plugin.name} takes no options, but was given: {', '.join(sorted(values))}")
         return None
     values = {name.replace("-", "_"): value for name, value in values.items()}
-    known = {field.name for field in dataclasses.fields(plugin.options_type)}
-    unknown = sorted(set(values) - known)
+    known = option_fields(plugin.options_type)
+    unknown = sorted(values.keys() - known.keys())
     if unknown:
         raise PluginError(
             f"plugin {plugin.name} has no option {', '.join(unknown)}; its options are {', '.join(sorted(known))}"
         )
-    required = [
-        field.name
-        for field in dataclasses.fields(plugin.options_type)
-        if field.default is dataclasses.MISSING and field.default_factory is dataclasses.MISSING and field.init
-    ]
-    if missing := [name for name in required if name not in values]:
+    if missing := [name for name, field in known.items() if field.is_required and name not in values]:
         kind = next(each.name for each in KINDS if isinstance(plugin, each.declaration))
         raise PluginError(
             f"plugin {plugin.name} needs the option {', '.join(missing)}: set it under [plugins.{kind}.{plugin.name}] in "

@@ -1,7 +1,7 @@
 """Validates the values of a plugin's options against the types of its dataclass.
 
-Flags and environment variables are strings, so a string is converted if a number or a boolean is expected. A timedelta
-for a float becomes seconds, and so does a duration if the name ends in `_s`.
+Flags and environment variables are strings, so a string is converted if a number or a boolean is expected, and split at
+commas if a collection is. A timedelta for a float becomes seconds, and so does a duration if the name ends in `_s`.
 The plugin itself validates types other than strings, numbers, booleans, lists and tables.
 
 Neither library tried loads existing options unchanged (22 type and value pairs, each converted by all three). msgspec
@@ -13,14 +13,26 @@ from __future__ import annotations
 
 import math
 import os
+import re
 import typing
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, MutableSequence, MutableSet, Sequence, Set
 from contextlib import suppress
 from datetime import timedelta
+from functools import partial
+from itertools import repeat
+from pathlib import PurePath
 from types import NoneType, UnionType
-from typing import Any, Final, Literal
+from typing import Annotated, Any, Final, Literal, NamedTuple
 
 from trimaran.api.quantities import parse_duration, parse_integer
+from trimaran.hooks.option_fields import (
+    OptionField,
+    SecretUnavailableError,
+    option_fields,
+    parts_of,
+    read_secret,
+    reference_in,
+)
 
 _NAMES: Final[Mapping[object, str]] = {
     bool: "true or false",
@@ -30,6 +42,15 @@ _NAMES: Final[Mapping[object, str]] = {
     Sequence: "a list",
     Mapping: "a table",
 }
+#: The class of the result for each declared collection. None: a list stays one.
+_COLLECTIONS: Final[Mapping[object, type | None]] = {
+    **{each: each for each in (list, tuple, set, frozenset)},
+    **dict.fromkeys((Sequence, Collection, Iterable)),
+    MutableSequence: list,
+    MutableSet: set,
+    Set: frozenset,
+}
+_WORDS: Final = (str, int, float, PurePath)
 #: Endings of options that are known not to be in seconds.
 _OTHER_UNITS: Final = ("_ns", "_us", "_ms", "_minutes", "_hours", "_days", "per_second", "per_s")
 _SWITCHES: Final = {
@@ -49,23 +70,54 @@ def checked(options_type: type, values: Mapping[str, Any]) -> dict[str, Any]:
 
     Raises ValueError, with the option, its value and what is allowed.
     """
+    fields = option_fields(options_type)
+    return {name: converted(fields[name], value) for name, value in values.items()}
+
+
+def converted(field: OptionField, value: Any) -> Any:
+    """What the plugin gets for one option. Raises ValueError."""
+    name, reference = field.field.name, reference_in(value) if field.takes_reference else None
     try:
-        hints = typing.get_type_hints(options_type)
-    except NameError:  # a type that is only imported for type checkers
-        return dict(values)
-    return {name: _fitting(name, hints[name], value) for name, value in values.items()}
+        value = read_secret(*reference) if reference else value
+    except SecretUnavailableError as error:
+        raise SecretUnavailableError(f"{name}: {error}") from None
+    return _fitting(_Subject(name, is_secret=bool(reference or field.is_secret)), field.hint, value)
 
 
-def _fitting(name: str, hint: Any, value: Any) -> Any:
+class _Subject(NamedTuple):
+    name: str
+    is_secret: bool
+    is_item: bool = False
+
+    def error(self, value: Any, allowed: str) -> ValueError:
+        name = f"an item of {self.name}" if self.is_item else self.name
+        return ValueError(
+            f"{name} must be {allowed}" if self.is_secret else f"{name} is {value!r}; it must be {allowed}"
+        )
+
+
+def _fitting(subject: _Subject, hint: Any, value: Any) -> Any:
     allowed = _allowed(hint)
-    kinds = [each for each in allowed if each in _NAMES]
-    exact = [
-        each for each in allowed if each not in _NAMES and isinstance(each, (str, int)) and not isinstance(each, type)
-    ]
-    if len(kinds) + len(exact) < len(allowed) or value in exact or any(_is(value, kind) for kind in kinds):
+    kinds = [kind for each in allowed if (kind := _kind(each))]
+    exact = [each for each in allowed if isinstance(each, (str, int))]
+    if value in exact or (value is None and (subject.is_item or NoneType in parts_of(hint))):
         return value
-    if value is None and NoneType in typing.get_args(hint):
+    if any(_is(value, kind) for kind in kinds if kind not in (Sequence, Mapping)):
         return value
+    is_closed = len(kinds) + len(exact) == len(allowed)
+    if is_closed and (scalar := _scalar(subject.name, kinds, value)) is not None:
+        return scalar
+    if collection := next((each for each in allowed if _takes(each, value)), None):
+        return _collection(subject, collection, value) if is_closed or not isinstance(value, str) else value
+    if not is_closed or (subject.is_item and not {bool, int, float}.intersection(kinds)):
+        return value
+    words = " or ".join([_NAMES[kind] for kind in kinds] + [repr(each) for each in exact])
+    # A wrong value for a text may be a password.
+    raise subject._replace(is_secret=subject.is_secret or str in kinds).error(value, words)
+
+
+def _scalar(name: str, kinds: Sequence[Any], value: Any) -> Any:
+    """None if the value cannot be converted to any of the kinds."""
     if isinstance(value, os.PathLike) and str in kinds:
         return os.fspath(value)
     if isinstance(value, timedelta) and float in kinds and not name.endswith(_OTHER_UNITS):
@@ -73,14 +125,44 @@ def _fitting(name: str, hint: Any, value: Any) -> Any:
     if isinstance(value, str) and float in kinds and name.endswith("_s") and not name.endswith(_OTHER_UNITS):
         with suppress(ValueError):
             return parse_duration(value)
-    if isinstance(value, (str, int, float)):
-        for kind in kinds:
-            converted = _converted(kind, str(value))
-            if converted is not None:
-                return converted
-    words = " or ".join([_NAMES[kind] for kind in kinds] + [repr(each) for each in exact])
-    # A wrong value for a text may be a password.
-    raise ValueError(f"{name} must be {words}" if str in kinds else f"{name} is {value!r}; it must be {words}")
+    results = (_from_text(kind, str(value)) for kind in kinds if isinstance(value, (str, int, float)))
+    return next((each for each in results if each is not None), None)
+
+
+def _takes(hint: Any, value: Any) -> bool:
+    if _kind(hint) is Sequence:
+        return isinstance(value, (Sequence, Set)) or _origin(hint) not in (list, tuple, Sequence)
+    return _kind(hint) is Mapping and isinstance(value, Mapping)
+
+
+def _collection(subject: _Subject, hint: Any, value: Any) -> Any:
+    parts, fit = typing.get_args(hint), partial(_fitting, subject._replace(is_item=True))
+    if _kind(hint) is Mapping:
+        keys, values = parts if len(parts) == 2 else (Any, Any)
+        table = {fit(keys, key): fit(values, each) for key, each in value.items()}
+        return value if table == value else table
+    hints = [each for each in parts if each is not ...] or [Any]
+    if isinstance(value, str) and any(_is_written_as_text(each) for part in hints for each in _allowed(part)):
+        value = _split(subject, value)
+    if not isinstance(value, (list, tuple, Set)):
+        return value
+    items = list(map(fit, hints if len(hints) == len(value) else repeat(hints[0] if len(hints) == 1 else Any), value))
+    return (_COLLECTIONS[_origin(hint)] or (list if isinstance(value, list) else tuple))(items)
+
+
+def _is_written_as_text(hint: Any) -> bool:
+    """A list of tables, for example, is not."""
+    hint = getattr(hint, "__supertype__", hint)
+    return hint is Any or isinstance(hint, (str, int)) or (isinstance(hint, type) and issubclass(hint, _WORDS))
+
+
+def _split(subject: _Subject, text: str) -> list[str]:
+    items = [each.strip() for each in text.split(",") if each.strip()]
+    if text and not items:  # as from "$A,$B"; an empty list may mean no restriction
+        raise subject.error(text, "a list with at least one item, or empty")
+    if len(items) > 1 and re.fullmatch(r"\[[^\[\]]*\]", text.strip()):  # a shell has removed the quotes in it
+        raise subject.error(text, "a list: write its items with commas, and without brackets")
+    return items
 
 
 def _allowed(hint: Any) -> list[Any]:
@@ -88,9 +170,24 @@ def _allowed(hint: Any) -> list[Any]:
     origin, parts = typing.get_origin(hint), typing.get_args(hint)
     if origin in (typing.Union, UnionType):
         return [each for part in parts if part is not NoneType for each in _allowed(part)]
-    if origin is Literal:
-        return list(parts)
-    return [{list: Sequence, tuple: Sequence, dict: Mapping}.get(origin or hint, origin or hint)]
+    if origin is Annotated:
+        return _allowed(parts[0])
+    if type(hint).__name__ == "TypeAliasType":  # from a `type` statement
+        with suppress(NameError):
+            return _allowed(hint.__value__)
+    return list(parts) if origin is Literal else [hint]
+
+
+def _origin(hint: Any) -> Any:
+    return typing.get_origin(hint) or hint
+
+
+def _kind(hint: Any) -> Any:
+    """Its key in _NAMES, or None."""
+    origin = _origin(hint)
+    if not isinstance(origin, type):
+        return None
+    return Sequence if origin in _COLLECTIONS else Mapping if origin is dict else origin if origin in _NAMES else None
 
 
 def _is(value: Any, kind: Any) -> bool:
@@ -99,7 +196,7 @@ def _is(value: Any, kind: Any) -> bool:
     return isinstance(value, (int, float) if kind is float else kind)
 
 
-def _converted(kind: Any, text: str) -> Any:
+def _from_text(kind: Any, text: str) -> Any:
     """None if the string is not a valid value of this kind."""
     if kind is bool:
         return _SWITCHES.get(text.lower())

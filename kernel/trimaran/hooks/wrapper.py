@@ -71,6 +71,8 @@ class WrapperPlugin:
 
     `changes_format`: what it stores cannot be read without it. The data directory then records its name, and is refused
     with any other list of such wrappers. It is not applied to stores that keep nothing on disk.
+    `encrypts`: wrappers do not apply to the continuous backup. So if this is True, a backup without a key is refused. If it
+    is None and the wrapper changes the format, such a backup causes a warning.
     """
 
     name: str
@@ -79,6 +81,7 @@ class WrapperPlugin:
     changes_format: bool = False
     options_type: type | None = None
     api_version: int = WRAPPER_API_VERSION
+    encrypts: bool | None = None
 
 
 class ForwardingLog:

@@ -40,7 +40,7 @@ def guest_settings(run: RunDirectory) -> Resolved:
     is_unchecked = "admission" in record.incomplete or not set(missing).isdisjoint(record.protections)
     record = without(record, missing)
     keywords = {"storage": stored.get("state"), "log_storage": stored.get("log"), **record.settings}
-    resolved = resolve(keywords | {"data_dir": run.data_dir, "log_level": "info"})
+    resolved = resolve(keywords | {"data_dir": run.data_dir, "log_level": "info"}, may_name_code=False)
     checks = [closed_store] if is_unchecked else []
     config = replace(
         resolved.config,

@@ -44,7 +44,7 @@ async def sharing_as_server(node: Node, settings: Mapping[str, Any]) -> AsyncIte
     if not (is_open_here(run.data_dir) or (node.status().storage is None and run.data_dir.is_dir())):
         yield
         return
-    terms = Terms(trimaran.__version__, comparable(settings, node.config.plugin_options), is_server=True)
+    terms = Terms(trimaran.__version__, comparable(settings, node.config), is_server=True)
     started, stopping = trio.Event(), trio.Event()
     async with trio.open_nursery() as nursery:
         nursery.start_soon(_share_until, node, run, terms, started, stopping)

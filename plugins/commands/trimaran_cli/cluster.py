@@ -24,6 +24,7 @@ from trimaran_cli.deployment.commands import init, run
 from trimaran_cli.deployment.members import add_member, remove_member, replace_member
 from trimaran_cli.deployment.restoring import restore
 from trimaran_cli.deployment.users import add_user, remove_user, renew
+from trimaran_cli.plugin_flags import PluginFlag
 from trimaran_cli.temporary import command_folder
 from trimaran_cli.values import Duration
 from trimaran_testing.cluster import LocalCluster, QuietLog
@@ -52,7 +53,11 @@ def cluster() -> None:
     help="Client port of the first member; peer ports and other members use the ports after it.",
 )
 @click.option(
-    "--storage", default="memory", show_default=True, help="Storage plugin; the data is deleted when the demo ends."
+    "--storage",
+    cls=PluginFlag,
+    default="memory",
+    show_default=True,
+    help="Storage plugin; the data is deleted when the demo ends.",
 )
 @click.option(
     "--stop-leader-every",

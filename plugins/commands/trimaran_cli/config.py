@@ -10,13 +10,14 @@ import click
 import trio
 
 from trimaran.failures import StartupError
-from trimaran.hooks.loader import Plugins
+from trimaran.hooks.loader import GivenName, Plugins
 from trimaran.hooks.log import QuietLog
 from trimaran.node import check_plugins
 from trimaran_cli.ctl.gotext import boolean
 from trimaran_cli.serve import checked_settings, serve
 from trimaran_cli.settings import SettingOption, SettingsCommand, option_source, source_of
-from trimaran_support.secrets import without_secrets
+from trimaran_settings.declared import DeclaredOptions
+from trimaran_support.secrets import HIDDEN, without_secrets
 
 _DEFAULT = "default"
 _WIDTH_MAX = 44
@@ -45,7 +46,7 @@ def _show(plugin_options: Mapping[str, Mapping[str, Any]], form: str, **flags: A
     node, _, report = checked_settings(ctx, plugin_options, flags)
     for line in report.unused:
         click.echo(f"ignored: {line}", err=True)
-    for line in report.doubtful:
+    for line in filter(None, (*report.doubtful, report.plain_backup)):
         click.echo(f"warning: {line}", err=True)
     if report.invalid:
         raise click.ClickException("\n".join(report.invalid))
@@ -54,16 +55,17 @@ def _show(plugin_options: Mapping[str, Mapping[str, Any]], form: str, **flags: A
     except StartupError as error:
         raise click.ClickException(str(error)) from error
     flags |= {name: getattr(node, name) for name in ("data_dir", "listen_peer_urls", "initial_advertise_peer_urls")}
+    declared = DeclaredOptions(node)
+    flags["auth_token"] = _without_declared_secrets(flags["auth_token"], declared)
     rows = [
-        (param.setting, _shown(param.setting, flags[param.name or ""]), source_of(ctx, param) or _DEFAULT)
+        (param.setting, _shown(_public(param.setting, flags[param.name or ""])), source_of(ctx, param) or _DEFAULT)
         for param in ctx.command.params
         if isinstance(param, SettingOption)
     ]
-    rows += [
-        (f"[{table}] {name}", _shown(name, value, ""), option_source(ctx, table, name, value) or "a setting above")
-        for table, options in node.plugin_options.items()
-        for name, value in options.items()
-    ]
+    for table, options in node.plugin_options.items():
+        for name, value in options.items():
+            source = option_source(ctx, table, name, value) or "a setting above"
+            rows.append((f"[{table}] {name}", _shown(declared.shown(table, name, value), ""), source))
     if form == "json":
         click.echo(json.dumps([{"setting": each[0], "value": each[1], "from": each[2]} for each in rows], indent=2))
     else:
@@ -72,8 +74,23 @@ def _show(plugin_options: Mapping[str, Mapping[str, Any]], form: str, **flags: A
             click.echo(f"{name:<{widths[0]}}  {value:<{widths[1]}}  {place}")
 
 
-def _shown(name: str, value: Any, float_unit: str = "s") -> str:
-    value = without_secrets(name, value)
+def _without_declared_secrets(auth_token: str, declared: DeclaredOptions) -> str:
+    plugin, *options = auth_token.split(",")
+    names = [each.partition("=")[0] for each in options]
+    pairs = zip(names, options, strict=True)
+    shown = [f"{name}={HIDDEN}" if declared.is_secret(f"auth.{plugin}", name) else each for name, each in pairs]
+    return ",".join([plugin, *shown]) if options else auth_token
+
+
+def _public(name: str, value: Any) -> Any:
+    if isinstance(value, GivenName):
+        return f"{value} ({value.source.location})"
+    if isinstance(value, tuple) and any(isinstance(each, GivenName) for each in value):
+        return [_public(name, each) for each in value]
+    return without_secrets(name, value)
+
+
+def _shown(value: Any, float_unit: str = "s") -> str:
     if value is None:
         return ""
     if isinstance(value, bool):

@@ -9,7 +9,7 @@ from typing import Any
 
 from trimaran.hooks.loader import Plugins, make_options
 from trimaran.node import ConfigError, NodeConfig
-from trimaran_settings.plugin_options import merged
+from trimaran_settings.plugin_options import with_order_options
 from trimaran_support.temporary import temporary_folder
 from trimaran_tools.fill_log import fill_log, open_new_log, reserve_for_restore
 
@@ -29,7 +29,7 @@ def target_directory(flags: Mapping[str, Any], *, reserves: bool = False) -> Ite
         return
     if flags["data_dir"]:
         raise ConfigError(f"--order {flags['order']} does not use a data directory: remove --data-dir")
-    options = merged(flags["plugin_options"] or {}, f"order.{flags['order']}", dict(flags["order_option"]))
+    options = with_order_options(flags["plugin_options"] or {}, flags["order"], flags["order_option"])
     with temporary_folder() as folder:
         made = folder / "data"
         config = NodeConfig(

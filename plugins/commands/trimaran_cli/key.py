@@ -10,11 +10,16 @@ import click
 from trimaran.hooks.loader import PluginError, Plugins
 from trimaran.hooks.transport import PeerKeys, TransportError
 from trimaran.node import NodeConfig
+from trimaran_cli.plugin_flags import PluginFlag
 from trimaran_cli.values import UserPath
 from trimaran_support.sockets import DEFAULT_PORT, address_of
 
 _transport = click.option(
-    "--transport", default="nacl", show_default=True, help="Transport plugin, named after the scheme of its peer URLs."
+    "--transport",
+    cls=PluginFlag,
+    default="nacl",
+    show_default=True,
+    help="Transport plugin, named after the scheme of its peer URLs.",
 )
 _file = click.argument("file", required=False, type=UserPath(dir_okay=False, path_type=Path))
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import click
 
 from trimaran.node import DEFAULT_PEER_URL, DEFAULT_TOKEN
+from trimaran_cli.plugin_flags import PluginFlag
 from trimaran_cli.settings import F
 from trimaran_cli.storage_flags import data_flags
 from trimaran_cli.values import PluginOption, Urls
@@ -22,6 +23,7 @@ _FLAGS = (
     ),
     click.option(
         "--order",
+        cls=PluginFlag,
         default="raft",
         help="Replication backend. With postgresql, the new cluster is created in the database, not in a directory.",
     ),

@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable, Collection, Mapping
 from typing import Any, Final
+
+from trimaran.hooks.loader import GivenName
+from trimaran_support.locations import expand_home
 
 
 def is_plain(url: str) -> bool:
@@ -20,7 +24,9 @@ def _turns_off(used: Any, overridden: Any) -> bool:
 
 
 def _drops_items(used: Collection[Any], overridden: Collection[Any]) -> bool:
-    return any(item not in used for item in overridden)
+    """An overridden plugin's file has not been loaded, so it is compared by its path."""
+    files = [each.source.location for each in used if isinstance(each, GivenName)]
+    return any(item not in used and os.path.abspath(expand_home(str(item))) not in files for item in overridden)
 
 
 #: By the keyword of a setting: whether the value in use protects less than the overridden one. Both are parsed.

@@ -86,7 +86,11 @@ def checked_settings(
     try:
         config = node_config(plugin_options or {}, flags)
         discovery, report = Discovery.of(flags), check_options(config, Plugins())
-        return config, discovery, report._replace(unused=[*not_followed(ctx), *report.unused], doubtful=doubtful(ctx))
+        return (
+            config,
+            discovery,
+            report._replace(unused=[*not_followed(ctx), *report.unused], doubtful=doubtful(ctx, config)),
+        )
     except ConfigError as error:
         raise click.UsageError(with_places(ctx, str(error))) from error
     except PluginError as error:

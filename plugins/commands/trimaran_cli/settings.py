@@ -19,15 +19,16 @@ from typing import Any, TypeVar
 import click
 from click.core import ParameterSource
 
-from trimaran.node import ConfigError
+from trimaran.node import ConfigError, NodeConfig
 from trimaran_cli import fallbacks
 from trimaran_cli.health_check import SOCKET_VARIABLE
+from trimaran_cli.plugin_flags import DROPPED, PluginFlag
 from trimaran_cli.protections import WEAKENS
 from trimaran_cli.values import FALSE, TRUE, Parsed, UserPath
 from trimaran_settings.config_file import ConfigFile, ConfigFileError, read_config_file
 from trimaran_settings.doubts import doubts
 from trimaran_settings.etcd_settings import ALIASES, OFF, SWITCHES, UNSUPPORTED, own_name, refusal
-from trimaran_settings.model import SETTINGS
+from trimaran_settings.model import PLUGIN_KINDS, SETTINGS
 from trimaran_settings.plugin_options import with_option
 from trimaran_settings.syntax import BOOLEAN
 
@@ -98,6 +99,10 @@ class SettingOption(click.Option):
         return [own, *[variable(ETCD_PREFIX, name) for name in names]]
 
 
+class _PluginSetting(PluginFlag, SettingOption):
+    pass
+
+
 def setting_flag(name: str, **options: Any) -> Callable[[F], F]:
     """The flag of a setting, with its variables."""
     key, (_, form, (text, default, shown), _) = SETTINGS[name].key, SETTINGS[name]
@@ -105,12 +110,13 @@ def setting_flag(name: str, **options: Any) -> Callable[[F], F]:
         flag = f"--{key}/--no-{key}"
     else:
         flag, options = f"--{key}", {"type": Parsed(form), "multiple": form.repeated, **options}
+    options |= {"cls": _PluginSetting} if name in PLUGIN_KINDS else {}
     return setting(flag, default=default, help=text, show_default=shown or default != "", **options)
 
 
 def setting(*names: str, **options: Any) -> Callable[[F], F]:
     """A flag that can also be set by its variables."""
-    return click.option(*names, cls=SettingOption, **{"show_default": True, **options})
+    return click.option(*names, **{"cls": SettingOption, "show_default": True, **options})
 
 
 class _FileOption(click.Option):
@@ -152,7 +158,7 @@ class SettingsCommand(click.Command):
     """
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        params = self.get_params(ctx)
+        params, ctx.meta[DROPPED] = self.get_params(ctx), []
         names = {name for param in params for name in param.opts}
         known = _without_unsupported(ctx, names, [_two_dashes(names, word) for word in args])
         rest = super().parse_args(ctx, [_to_click_syntax(params, _translate_name(word)) for word in known])
@@ -358,16 +364,16 @@ def refuse_variables(ctx: click.Context) -> None:
                 raise click.UsageError(reason, ctx)
 
 
-def doubtful(ctx: click.Context) -> tuple[str, ...]:
+def doubtful(ctx: click.Context, config: NodeConfig) -> tuple[str, ...]:
     """Settings that are followed, but may be mistakes, one line each."""
-    return tuple(doubts(ctx.params, ctx.meta.get(_FILE), {}))
+    return tuple(doubts(ctx.params, ctx.meta.get(_FILE), {}, config))
 
 
 def not_followed(ctx: click.Context) -> list[str]:
-    """Ignored settings, one line each: unsupported etcd settings, overridden protections and unknown variables."""
+    """Ignored settings, one line each: unsupported etcd settings, dropped plugins and protections, and unknown variables."""
     file: ConfigFile | None = ctx.meta.get(_FILE)
     warnings = file.ignored() if file else []
-    warnings += ctx.meta.get(_UNSUPPORTED, [])
+    warnings += [*ctx.meta.get(_UNSUPPORTED, []), *ctx.meta.get(DROPPED, [])]
     warnings += _overridden_protections(ctx)
     known = {param.setting for param in ctx.command.params if isinstance(param, SettingOption)} | {_CONFIG_FILE}
     for name in sorted(os.environ):

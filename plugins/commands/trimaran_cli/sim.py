@@ -14,6 +14,7 @@ from typing import NamedTuple
 import click
 
 from trimaran.hooks.loader import PluginError, Plugins
+from trimaran_cli.plugin_flags import PluginFlag
 from trimaran_cli.storage_flags import plugin_option_flags
 from trimaran_cli.temporary import command_folder
 from trimaran_cli.values import Parsed, UserPath
@@ -49,14 +50,23 @@ class Result(NamedTuple):
 )
 @click.option("--members", default=5, type=click.IntRange(1, 9), help="Number of members in the cluster.")
 @click.option("--seconds", default=SECONDS, type=click.IntRange(30), help="Length of a run, in simulated seconds.")
-@click.option("--storage", default="", show_default="the simulator's own disk", help="Storage plugin of the members.")
+@click.option(
+    "--storage",
+    cls=PluginFlag,
+    default="",
+    show_default="the simulator's own disk",
+    help="Storage plugin of the members.",
+)
 @click.option(
     "--order",
+    cls=PluginFlag,
     default="",
     show_default="drawn by each seed",
     help="Replication backend: a consensus plugin, or shared-log.",
 )
-@click.option("--wrappers", type=Parsed(PLUGINS), default="", show_default=False, help="Wrappers of the stores.")
+@click.option(
+    "--wrappers", cls=PluginFlag, type=Parsed(PLUGINS), default="", show_default=False, help="Wrappers of the stores."
+)
 @plugin_option_flags
 @click.option(
     "--auto-join", is_flag=True, help="Start members with --initial-cluster-state auto, and wipe their volumes."

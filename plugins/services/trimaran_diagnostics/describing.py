@@ -9,7 +9,7 @@ from trimaran.api import messages as pb
 from trimaran.hooks.activity import Activity
 from trimaran.hooks.services import ServiceCall, Waiting
 from trimaran_diagnostics.asking import Slices, ask, serve
-from trimaran_diagnostics.description import REMEMBER_EVERY_S, CounterHistory, describe
+from trimaran_diagnostics.description import REMEMBER_EVERY_S, CounterHistory, describe, describe_plugins
 
 _DESCRIBE: Final = "diagnostics.describe"
 _READ_AT: Final = "clock_read_at"
@@ -19,6 +19,7 @@ class Descriptions:
     def __init__(self, activity: Activity) -> None:
         self._activity = activity
         self._history = CounterHistory()
+        self._plugins = describe_plugins(activity.config)
         activity.every(2 * REMEMBER_EVERY_S, lambda: self._history.remember(activity))
         serve(activity, _DESCRIBE, pb.DescribeRequest, self._own)
 
@@ -39,7 +40,7 @@ class Descriptions:
     def _own(self, _request: pb.DescribeRequest) -> Slices[pb.DescribeResponse]:
         read_at = self._activity.unix_time()
         yield 0.0
-        text = json.dumps(describe(self._activity, self._history) | {_READ_AT: read_at})
+        text = json.dumps(describe(self._activity, self._history) | {"plugins": self._plugins, _READ_AT: read_at})
         return pb.DescribeResponse(descriptions=[pb.MemberDescription(member_id=self._activity.member_id, json=text)])
 
 

@@ -13,6 +13,8 @@ from typing import Any, Final
 from urllib.parse import urlsplit
 
 from trimaran.hooks.activity import Activity
+from trimaran.hooks.loader import Plugins
+from trimaran.node import NodeConfig, encrypting_wrappers, has_plain_backup, plugin_inventory
 from trimaran_diagnostics.member_files import summarize
 from trimaran_support.tls_files import TlsFileError, read_file
 
@@ -76,6 +78,14 @@ class CounterHistory:
         return next(recent, None)
 
 
+def describe_plugins(config: NodeConfig) -> dict[str, Any]:
+    """Call this at the start, because the packages may be upgraded while the member runs."""
+    plugins = Plugins()
+    wrappers = [each.name for each in encrypting_wrappers(config, plugins)]
+    backup = "plain" if has_plain_backup(config) else "encrypted" if "backup" in map(_name, config.tasks) else ""
+    return {"versions": plugin_inventory(config, plugins), "encrypting": wrappers, "backup": backup}
+
+
 def describe(activity: Activity, history: CounterHistory | None = None) -> dict[str, Any]:
     """JSON values, without secrets."""
     config, families = activity.config, activity.metrics()
@@ -124,6 +134,10 @@ def _settings(activity: Activity) -> dict[str, str]:
         "--auth-token": _name(config.auth_token).partition(",")[0] or "simple",  # its options follow the comma
         "--authorization": ",".join(map(_name, config.authorization)),
         "--admission": ",".join(map(_name, config.admission)) or "none",
+        "--observers": ",".join(sorted(map(_name, config.observers))) or "none",
+        "--auth-passwords": _name(config.auth_passwords) or "argon2",
+        "--auth-callers": ",".join(each for each in map(_name, config.auth_callers or ()) if each != "certificate")
+        or "the default",
         "--backup-url": "set" if _options(activity, "tasks.backup").get("url") else "not set",
     }
 

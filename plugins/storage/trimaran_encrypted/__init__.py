@@ -84,5 +84,6 @@ def trimaran_wrapper() -> WrapperPlugin:
         summary="encrypts the log, the state, the shared log and temporary files",
         open=_open,
         changes_format=True,
+        encrypts=True,
         options_type=EncryptedOptions,
     )

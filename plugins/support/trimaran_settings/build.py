@@ -10,18 +10,19 @@ from typing import Any, Final
 
 from trimaran.api.learner_policy import LearnerMode, LearnerPolicy
 from trimaran.node import DEFAULT_PEER_URL, AutoCompactionMode, ConfigError, NodeConfig
+from trimaran_settings.declared import DeclaredOptions
 from trimaran_settings.model import BACKUP, SETTINGS
 from trimaran_settings.plugin_options import (
     PluginOptions,
     checked_tables,
-    merged,
-    with_homes_expanded,
+    each_option,
     with_option,
     with_option_flags,
+    with_order_options,
 )
 from trimaran_settings.syntax import DIRECTORY, MILLISECONDS, parse_retention
 from trimaran_settings.targets import DEFAULTS, Field, Option
-from trimaran_support.locations import unexpanded_variable
+from trimaran_support.locations import expand_home, unexpanded_variable
 
 #: The settings from which the field `learner_policy` is computed.
 LEARNER_SETTINGS: Final = ("learner_mode", "learner_promote_lag", "learner_promote_wait")
@@ -58,7 +59,15 @@ def node_config(
     arguments["plugin_options"] = _all_plugin_options(checked_tables(plugin_options), values)
     config = NodeConfig(**(arguments | dict(overrides or {})))
     _check_backup(values, config)
-    return config
+    return _with_homes_expanded(config)
+
+
+def _with_homes_expanded(config: NodeConfig) -> NodeConfig:
+    def expanded(table: str, name: str, value: Any) -> Any:
+        return DeclaredOptions(config).anchored(table, name, value, expand_home) if "~" in str(value) else value
+
+    options = each_option(config.plugin_options, expanded)
+    return config if options == config.plugin_options else replace(config, plugin_options=options)
 
 
 def _fields(values: Mapping[str, Any]) -> dict[str, Any]:
@@ -91,9 +100,16 @@ def _computed(values: Mapping[str, Any], default_peer_urls: tuple[str, ...]) -> 
         "initial_advertise_peer_urls": values["initial_advertise_peer_urls"] or own or None,
         "auto_compaction_mode": AutoCompactionMode(values["auto_compaction_mode"]),
         "auto_compaction_retention": _retention(values["auto_compaction_retention"], values["auto_compaction_mode"]),
+        "transports": by_scheme(values["transports"]),
         "observers": observers,
         "tasks": tasks,
     }
+
+
+def by_scheme(transports: Any) -> dict[str, Any]:
+    return (
+        transports if isinstance(transports, dict) else {str(getattr(each, "name", each)): each for each in transports}
+    )
 
 
 def _check_paths(values: Mapping[str, Any]) -> None:
@@ -149,8 +165,8 @@ def _all_plugin_options(options: PluginOptions, values: Mapping[str, Any]) -> Pl
     order = getattr(values["order"], "name", values["order"])
     if values["order_option"] and order == "raft":
         raise ConfigError("--order-option is for another --order than raft: did you forget --order postgresql?")
-    options = merged(options, f"order.{order}", dict(values["order_option"] or ()))
+    options = with_order_options(options, order, values["order_option"])
     for name, _, (_, default, _), target in SETTINGS.values():
         if isinstance(target, Option) and values[name] not in (None, default):
             options = with_option(options, f"{target.table}.{target.path or name}", values[name])
-    return with_homes_expanded(with_option_flags(options, values["plugin_option"] or ()))
+    return with_option_flags(options, values["plugin_option"] or ())

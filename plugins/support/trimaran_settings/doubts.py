@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
+from functools import partial
 from typing import Any, Final
 
+from trimaran.node import NodeConfig
 from trimaran_settings.config_file import ConfigFile
+from trimaran_settings.declared import DeclaredOptions
 from trimaran_settings.model import SETTINGS
 from trimaran_settings.plugin_options import is_path_option, overlaid
 from trimaran_settings.syntax import DIRECTORY, DURATION, FILE, LONG_DURATION, URLS
@@ -18,7 +21,9 @@ _OTHER_LOCATIONS: Final = ("backup_url", "initial_cluster", "log_outputs", "name
 _LITERAL: Final = "has a variable that was not expanded, and is used as written"
 
 
-def doubts(values: Mapping[str, Any], file: ConfigFile | None, keywords: Mapping[str, Any]) -> Iterator[str]:
+def doubts(
+    values: Mapping[str, Any], file: ConfigFile | None, keywords: Mapping[str, Any], config: NodeConfig
+) -> Iterator[str]:
     """`values` are the parsed settings, and `keywords` those that a program has passed, as it passed them."""
     if file is not None and (misplaced := file.misplaced(values.get("data_dir"))):
         yield misplaced
@@ -46,7 +51,10 @@ def doubts(values: Mapping[str, Any], file: ConfigFile | None, keywords: Mapping
         if is_created and str(values.get(name)).startswith("~/"):
             yield f'{setting.key} exists in a folder named "~" in the working directory, and is used there: move it'
     for name, value in _plugin_options(values, file, keywords):
-        if (is_path_option(name.rpartition(".")[2], value) or name.endswith("url")) and has_variable(str(value)):
+        table, _, option = name.rpartition(".")
+        is_own = name.count(".") == 2  # otherwise it is in a nested table
+        is_path = partial(DeclaredOptions(config).is_path, table) if is_own else is_path_option
+        if has_variable(str(value)) and (name.endswith("url") or is_path(option, value)):
             yield f"{name} {_LITERAL}"
 
 

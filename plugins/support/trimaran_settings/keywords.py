@@ -12,6 +12,7 @@ from trimaran_settings.build import LEARNER_SETTINGS, complete, node_config
 from trimaran_settings.config_file import ConfigFile, ConfigFileError, read_config_file
 from trimaran_settings.doubts import doubts
 from trimaran_settings.model import PYTHON_ONLY, SETTINGS
+from trimaran_settings.plugin_files import identified
 from trimaran_settings.plugin_options import checked_tables, overlaid
 from trimaran_settings.syntax import suggestion
 from trimaran_settings.targets import Field
@@ -36,8 +37,8 @@ def check_names(keywords: Mapping[str, Any]) -> None:
 
 
 def without_file(keywords: Mapping[str, Any]) -> dict[str, Any]:
-    """The keywords, with the present contents of `config_file` in its place."""
-    return _merged(keywords)[0]
+    """The keywords, with the present contents of `config_file` and of the plugins' files in place of their paths."""
+    return identified(_merged(keywords)[0])
 
 
 def _merged(keywords: Mapping[str, Any]) -> tuple[dict[str, Any], ConfigFile]:
@@ -55,10 +56,14 @@ def _merged(keywords: Mapping[str, Any]) -> tuple[dict[str, Any], ConfigFile]:
     return given, file
 
 
-def resolve(keywords: Mapping[str, Any]) -> Resolved:
-    """Raises ConfigError for an invalid value, and TypeError for an unknown keyword."""
+def resolve(keywords: Mapping[str, Any], *, may_name_code: bool = True) -> Resolved:
+    """Raises ConfigError for an invalid value, PluginError for a plugin's file, and TypeError for an unknown keyword.
+
+    `may_name_code` must be False for settings that are not the caller's own.
+    """
     check_names(keywords)
     given, file = _merged(keywords)
+    given = identified(given) if may_name_code else given
     overrides = {field: _field_value(field, given[field]) for field in _FIELD_KEYWORDS if field in given}
     for field in overrides:
         # An object must not silently replace several settings of the file, such as those that require certificates.
@@ -67,7 +72,7 @@ def resolve(keywords: Mapping[str, Any]) -> Resolved:
             raise ConfigError(f"{field} and {both[0]} set the same thing: use only {both[0]}")
     values = complete({"listen_client_urls": (), **given})
     config = node_config(given["plugin_options"], values, overrides, default_peer_urls=())
-    return Resolved(config, values, file.ignored(), tuple(doubts(values, file, keywords)))
+    return Resolved(config, values, file.ignored(), tuple(doubts(values, file, keywords, config)))
 
 
 def _field_value(field: str, value: Any) -> Any:

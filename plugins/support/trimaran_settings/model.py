@@ -9,6 +9,7 @@ import logging
 from collections.abc import Mapping, Sequence
 from datetime import timedelta
 from os import PathLike
+from types import ModuleType
 from typing import Annotated, Any, Final, NamedTuple, TypedDict, TypeVar
 
 from trimaran.api.learner_policy import LearnerMode, LearnerPolicy
@@ -51,8 +52,10 @@ File = Annotated[str | PathLike[str] | Sequence[str], syntax.FILE]
 Directory = Annotated[str | PathLike[str], syntax.DIRECTORY]
 Urls = Annotated[str | Sequence[str], syntax.URLS]
 Options = Annotated[Sequence[str] | Mapping[str, Any], syntax.OPTIONS]
-OnePlugin = Annotated[str | P, syntax.PLUGIN]
-PluginList = Annotated[Sequence[str | P] | None, syntax.PLUGINS]
+#: The name of an installed plugin, the path of a .py file, or a module.
+PluginName = str | PathLike[str] | ModuleType
+OnePlugin = Annotated[PluginName | P, syntax.PLUGIN]
+PluginList = Annotated[PluginName | Sequence[PluginName | P] | None, syntax.PLUGINS]
 
 #: Levels by etcd's names. Nothing is logged above error.
 LOG_LEVELS: Final = {
@@ -67,6 +70,25 @@ LOG_LEVELS: Final = {
 DERIVED: Final = object()
 #: The option table of the task that the --backup-* settings configure.
 BACKUP: Final = "tasks.backup"
+#: The settings that select plugins, and the kinds of those.
+PLUGIN_KINDS: Final[Mapping[str, str]] = {
+    "storage": "storage",
+    "log_storage": "storage",
+    "wrappers": "wrapper",
+    "order": "order",
+    "transports": "transport",
+    "frontend": "frontend",
+    "pages": "pages",
+    "default_services": "services",
+    "services": "services",
+    "auth_token": "auth",
+    "auth_passwords": "auth",
+    "auth_callers": "auth",
+    "authorization": "authorizer",
+    "admission": "admission",
+    "observers": "observer",
+    "tasks": "tasks",
+}
 _FRONTEND: Final = Option("frontend.etcd")
 
 
@@ -83,7 +105,6 @@ class _PythonOnly(TypedDict, total=False):
 
     config_file: str | PathLike[str]
     plugin_options: PluginOptions
-    transports: Mapping[str, TransportPlugin]
     client_tls: TlsFiles
     peer_tls: PeerTlsFiles
     learner_policy: LearnerPolicy
@@ -118,14 +139,25 @@ class NodeSettings(_PythonOnly, total=False):
     order_option: Annotated[
         Options, Help("Replication backend option, such as dsn=postgresql://user@host/database. Can be repeated.")
     ]
-    plugin_option: Annotated[Options, Help("Option of any plugin, as KIND.NAME.OPTION=VALUE. Can be repeated.")]
+    plugin_option: Annotated[
+        Options,
+        Help(
+            "Option of any plugin, as KIND.NAME.OPTION=VALUE. For a secret, write OPTION.from_file=PATH or "
+            "OPTION.from_env=NAME. Can be repeated."
+        ),
+    ]
     storage: Annotated[OnePlugin[StoragePlugin], Help("Plugin that stores the state.")]
     log_storage: Annotated[
         OnePlugin[StoragePlugin], Help("Plugin that stores the Raft log.", shown="depends on --storage")
     ]
     wrappers: Annotated[PluginList[WrapperPlugin], Help("Comma-separated storage wrappers, such as encrypted.")]
+    transports: Annotated[
+        PluginName | Sequence[PluginName | TransportPlugin] | Mapping[str, PluginName | TransportPlugin],
+        syntax.TRANSPORTS,
+        Help("Comma-separated files of peer transports that are not installed. The scheme of a peer URL selects one."),
+    ]
     frontend: Annotated[
-        str | FrontendPlugin | Sequence[str | FrontendPlugin],
+        PluginName | FrontendPlugin | Sequence[PluginName | FrontendPlugin],
         syntax.ONE_OR_MORE_PLUGINS,
         Help(
             "Comma-separated plugins that serve clients. The first listens on --listen-client-urls, and each other "

@@ -11,14 +11,23 @@ from contextlib import suppress
 from dataclasses import fields, replace
 from functools import partial, reduce
 from pathlib import Path
-from typing import Any, Final, get_args, get_type_hints
+from typing import Any, Final
 
 from trimaran.hooks.loader import PluginError, Plugins
+from trimaran.hooks.option_fields import option_fields
 from trimaran.node import NodeConfig
 from trimaran_settings import syntax
 from trimaran_settings.build import complete
+from trimaran_settings.declared import anchored, each_path
 from trimaran_settings.model import SETTINGS
-from trimaran_settings.plugin_options import PluginOptions, overlaid, with_option, with_option_flags
+from trimaran_settings.plugin_options import (
+    PluginOptions,
+    each_option,
+    overlaid,
+    with_option,
+    with_option_flags,
+    with_order_options,
+)
 from trimaran_settings.selection import selected_declaration
 from trimaran_support.locations import expand_home, joined, path_mistake
 
@@ -55,8 +64,7 @@ def _option_settings(tables: PluginOptions, values: Mapping[str, Any], config: N
     if values["plugin_option"]:
         found["plugin_option"] = [(path, option(path, value)) for path, value in values["plugin_option"]]
     if values["order_option"]:
-        order = f"order.{getattr(config.order, 'name', config.order)}"
-        found["order_option"] = absolute({order: dict(values["order_option"])})[order]
+        (found["order_option"],) = absolute(with_order_options({}, config.order, values["order_option"])).values()
     if isinstance(values["auth_token"], str) and "," in values["auth_token"]:
         plugin, *parts = values["auth_token"].split(",")
         for part in list(parts):  # a path moves to the table, where it may contain a comma
@@ -78,36 +86,14 @@ def absolute_options(tables: PluginOptions, config: NodeConfig, plugins: Plugins
         if table.startswith("frontend.") and name in _LISTEN_URLS:
             urls = [each.strip() for each in value.split(",")] if isinstance(value, str) and "unix" in value else value
             return _sockets(urls)
-        # Opening the plugin reports its errors. A type may be imported only for type checkers.
-        with suppress(PluginError, NameError, FileNotFoundError):
-            plugin = _paths(value, []) != value and selected_declaration(config, plugins, table)
-            if options_type := getattr(plugin, "options_type", None):
-                declared = _leaves(get_type_hints(options_type, include_extras=True).get(name))
-                return _paths(value, declared) if Path in declared else value
+        with suppress(PluginError, FileNotFoundError):  # opening the plugin reports its errors
+            is_relative = each_path(value, [], _absolute) != value or "," in str(value)
+            plugin = is_relative and selected_declaration(config, plugins, table)
+            if field := option_fields(getattr(plugin, "options_type", None)).get(name):
+                return anchored(field, value, _absolute)
         return value
 
-    return {
-        table: {name: absolute(table, str(name).replace("-", "_"), value) for name, value in options.items()}
-        for table, options in tables.items()
-    }
-
-
-def _leaves(hint: Any) -> list[Any]:
-    """The types and literal values of which a type is made."""
-    return [leaf for part in get_args(hint) for leaf in _leaves(part)] or [hint]
-
-
-def _paths(value: Any, literals: list[Any]) -> Any:
-    """One path, or a list or a table of them."""
-
-    def path(each: Any) -> Any:
-        if isinstance(each, Path):
-            return Path(_absolute(each))
-        return _absolute(each) if isinstance(each, str) and each not in literals else each
-
-    if isinstance(value, Mapping):
-        return {name: path(each) for name, each in value.items()}
-    return type(value)(map(path, value)) if type(value) in (list, tuple) else path(value)
+    return each_option(tables, lambda table, name, value: absolute(table, str(name).replace("-", "_"), value))
 
 
 def _sockets(urls: Any) -> Any:

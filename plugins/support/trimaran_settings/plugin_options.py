@@ -4,16 +4,16 @@ from __future__ import annotations
 
 import re
 import tomllib
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
 from trimaran.hooks.commands import COMMANDS
 from trimaran.hooks.loader import KINDS
+from trimaran.hooks.option_fields import reference_in
 from trimaran.node import ConfigError
 from trimaran_settings.syntax import suggestion
-from trimaran_support.locations import expand_home
 
 PluginOptions = Mapping[str, Mapping[str, Any]]
 #: The kinds of plugin that take options.
@@ -41,8 +41,11 @@ def overlaid(base: Mapping[str, Any], over: Mapping[str, Any]) -> dict[str, Any]
     """`base` with the values of `over`; nested tables are merged."""
     result = dict(base)
     for name, value in over.items():
-        below = result.get(name)
-        result[name] = overlaid(below, value) if isinstance(below, Mapping) and isinstance(value, Mapping) else value
+        below: Any = result.get(name)
+        is_merged = isinstance(below, Mapping) and isinstance(value, Mapping)
+        result[name] = (
+            overlaid(below, value) if is_merged and not (reference_in(below) and reference_in(value)) else value
+        )
     return result
 
 
@@ -59,20 +62,23 @@ def with_option(options: PluginOptions, path: str, value: Any) -> PluginOptions:
     return merged(options, f"{kind}.{name}", value)
 
 
-def with_homes_expanded(options: PluginOptions) -> PluginOptions:
+def with_order_options(options: PluginOptions, order: Any, given: Any) -> PluginOptions:
+    """Apply `--order-option`, whose values are pairs or a mapping."""
+    for name, value in dict(given or ()).items():
+        options = with_option(options, f"order.{getattr(order, 'name', order)}.{name}", value)
+    return options
+
+
+def each_option(options: PluginOptions, change: Callable[[str, str, Any], Any]) -> PluginOptions:
+    """`change` gets a table's name, an option's name and its value, and returns the new value."""
     return {
-        table: {name: _expanded(name, value) for name, value in values.items()} for table, values in options.items()
+        table: {name: change(table, name, value) for name, value in values.items()} for table, values in options.items()
     }
 
 
 def is_path_option(name: str, value: Any) -> bool:
+    """A guess from the name. declared.py also asks the plugin."""
     return isinstance(value, str | Path) and value != "" and _PATH_OPTION.fullmatch(str(name)) is not None
-
-
-def _expanded(name: str, value: Any) -> Any:
-    if not is_path_option(name, value):
-        return value
-    return expand_home(value) if isinstance(value, str) else Path(expand_home(value))
 
 
 def with_option_flags(options: PluginOptions, given: Iterable[tuple[str, Any]]) -> PluginOptions:

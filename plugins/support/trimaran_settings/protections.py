@@ -31,16 +31,16 @@ def named(setting: str, plugins: Iterable[Any]) -> dict[str, Any]:
     """The plugins that a keyword selects, by their names as protections."""
     found: dict[str, Any] = {}
     for plugin in plugins:
-        name = f"{setting}={_name_of(plugin)}"
+        name = f"{setting}={name_of(plugin)}"
         name = AUDIT_LOG if name == "observers=audit" else name
         namesakes = sum(each.partition("#")[0] == name for each in found)
         found[f"{name}#{namesakes + 1}" if namesakes else name] = plugin
     return {name: each for name, each in found.items() if name != f"authorization={DEFAULT_AUTHORIZER}"}
 
 
-def _name_of(plugin: Any) -> str:
+def name_of(plugin: Any) -> str:
     """A function's name has its module, so it differs from that of any installed plugin."""
-    if isinstance(plugin, str) or hasattr(plugin, "api_version"):
+    if isinstance(plugin, str) or hasattr(plugin, "api_version") or hasattr(plugin, "runs_on"):
         return str(getattr(plugin, "name", plugin))
     for wrapper_field in ("authorize", "admit", "record", "func"):
         plugin = getattr(plugin, wrapper_field, plugin)

@@ -1,6 +1,6 @@
 """The file `trimaran.settings`, from which a command can open a closed store as its program did.
 
-It has the storage, limits and checks, as JSON. It has no listeners, tasks, Python objects or secrets.
+It has the storage, limits and checks, as JSON. It has no listeners, tasks, secrets, or plugins that are not installed.
 Invariant: a protection (protections.py) leaves it only if another of its kind replaces it, or through `forget`.
 """
 
@@ -16,23 +16,27 @@ from typing import Any, Final, NamedTuple
 
 from trimaran.disk.datadir import is_used
 from trimaran.disk.fsync import fsync_dir, fsync_file, replace_file
+from trimaran.hooks.loader import GivenName
+from trimaran.hooks.option_fields import reference_in
 from trimaran.hooks.storage import StorageError
 from trimaran.node import ConfigError, NodeConfig
 from trimaran_settings import protections
 from trimaran_settings.backup_mark import BEGAN_EMPTY, HAD_BACKUP
+from trimaran_settings.declared import DeclaredOptions
+from trimaran_settings.model import PLUGIN_KINDS
+from trimaran_settings.plugin_files import listed
+from trimaran_settings.plugin_options import PluginOptions
 from trimaran_settings.protections import BACKUP, BACKUP_KEY, named, selection_of, table_of
+from trimaran_settings.targets import DEFAULTS
 from trimaran_support.secrets import without_secrets
 
 FILE: Final = "trimaran.settings"
 _VALUES: Final = ("name", "quota_backend_bytes", "max_request_bytes", "max_txn_ops", "value_cache_bytes")
-#: The settings that select plugins, and the kinds of those.
+#: The recorded settings that select plugins, and the kinds of those.
 _KINDS: Final = {
-    "storage": "storage",
-    "log_storage": "storage",
-    "wrappers": "wrapper",
-    "services": "services",
-    **protections.SETTINGS,
+    name: PLUGIN_KINDS[name] for name in ("storage", "log_storage", "wrappers", "services", *protections.SETTINGS)
 }
+_KEYS: Final = {*_VALUES, *_KINDS, "plugin_options", "auto_compaction_retention"}
 #: Replaces the first byte of a record that could not be updated.
 _OUTDATED: Final = b"!"
 
@@ -56,15 +60,15 @@ class Record(NamedTuple):
         return self._replace(incomplete=[*others, *sorted(missing)], protections=names)
 
 
-def make_record(given: Mapping[str, Any], options: Mapping[str, Mapping[str, Any]], *, has_network: bool) -> Record:
+def make_record(given: Mapping[str, Any], options: PluginOptions, *, has_network: bool) -> Record:
+    declared = DeclaredOptions(DEFAULTS)
     settings = {name: given[name] for name in _VALUES if given.get(name)}
     tables: dict[str, Mapping[str, Any]] = {}
     incomplete = []
     for name, kind in _KINDS.items():
-        plugins = _as_list(given.get(name))
-        kept = [
-            each for each in plugins if isinstance(each, str) and _is_public(kind, options.get(f"{kind}.{each}", {}))
-        ]
+        plugins = listed(given.get(name))
+        names = [each for each in plugins if isinstance(each, str) and not isinstance(each, GivenName)]
+        kept = [each for each in names if _is_public(f"{kind}.{each}", options, declared)]
         if kept:
             settings[name] = ",".join(kept)
         if len(kept) < len(plugins):
@@ -73,25 +77,26 @@ def make_record(given: Mapping[str, Any], options: Mapping[str, Mapping[str, Any
     return Record(settings | {"plugin_options": tables}, incomplete, has_network, [])
 
 
-def _as_list(value: Any) -> list[Any]:
-    return list(value) if isinstance(value, list | tuple) else [value] if value else []
-
-
 def selected_protections(config: NodeConfig) -> list[str]:
     """Includes all observers, because only an open one says whether it is required."""
-    names = [name for setting in protections.SETTINGS for name in named(setting, _as_list(getattr(config, setting)))]
+    names = [name for setting in protections.SETTINGS for name in named(setting, listed(getattr(config, setting)))]
     options = config.plugin_options.get("tasks.backup", {})
     has_key = bool(options.get("key_file") or options.get("key-file"))
     return names + ([BACKUP, *[BACKUP_KEY] * has_key] if "backup" in config.tasks else [])
 
 
-def _is_public(kind: str, options: Mapping[str, Any]) -> bool:
-    """Any URL may contain a token, and any option of a wrapper, except a file's name, may be the key to the data."""
+def _is_public(table: str, options: PluginOptions, declared: DeclaredOptions) -> bool:
+    """Unless its field says otherwise, any URL may contain a token, and a wrapper's option that is not a file may be a key."""
     try:
-        plain = json.loads(_encoded(options))
+        plain = json.loads(_encoded(options.get(table, {})))
     except (TypeError, ValueError):
         return False
-    if kind == "wrapper" and not all(isinstance(each, bool) or os.path.isfile(str(each)) for each in plain.values()):
+    if any(reference_in(value) or declared.is_secret(table, name) for name, value in plain.items()):
+        return False
+    plain = {name: value for name, value in plain.items() if declared.is_secret(table, name) is None}
+    if table.startswith("wrapper.") and not all(
+        isinstance(each, bool) or os.path.isfile(str(each)) for each in plain.values()
+    ):
         return False
     flat = [part for each in plain.values() for part in (each if isinstance(each, list) else [each])]
     return not any(isinstance(each, str) and "://" in each for each in flat) and without_secrets("", plain) == plain
@@ -194,6 +199,7 @@ def _read(data_dir: Path, *, may_be_outdated: bool) -> Record | None:
             raise ValueError("the program could not record its settings")
         found = json.loads(b"{" + content[1:] if content.startswith(_OUTDATED) else content)
         record = Record(dict(found["settings"]), list(found["incomplete"]), bool(found["has_network"]), [])
+        _check_harmless(record.settings)
         names = list(map(str, found["protections"])) if "protections" in found else _implied_protections(record)
         # Deleting the mark is how release 0.6 forgets a backup.
         has_mark = (data_dir / HAD_BACKUP).exists() or not is_used(data_dir)
@@ -202,6 +208,13 @@ def _read(data_dir: Path, *, may_be_outdated: bool) -> Record | None:
         return None
     except (OSError, ValueError, KeyError, TypeError, AttributeError) as error:
         raise ConfigError(f"{path} cannot be read ({error}): start the store's program once") from error
+
+
+def _check_harmless(settings: Mapping[str, Any]) -> None:
+    """The directory may come from elsewhere, so its record must not make a command read other files or variables."""
+    values = (value for table in settings.get("plugin_options", {}).values() for value in table.values())
+    if settings.keys() - _KEYS or any(map(reference_in, values)):
+        raise ValueError("it has a setting that is never recorded")
 
 
 def _implied_protections(record: Record) -> list[str]:

@@ -8,6 +8,7 @@ from trimaran.hooks.loader import KINDS, PluginError, Plugins, installed, make_o
 from trimaran.hooks.log import Logger
 from trimaran.node import ConfigError, NodeConfig, is_required_at_start, selected_plugins
 from trimaran_parts.frontend_host.selection import selected_frontends
+from trimaran_settings.inventory import encrypting_wrappers, has_plain_backup
 from trimaran_settings.model import BACKUP
 from trimaran_settings.plain_listeners import WITHOUT_TLS, ignored_certificates
 from trimaran_settings.syntax import suggestion
@@ -18,6 +19,7 @@ _SELECTED_BY: Final = {
     "storage": "--storage or --log-storage",
     "wrapper": "--wrappers",
     "order": "--order",
+    "transport": "--transports",
     "frontend": "--frontend, with --listen-client-urls",
     "pages": "--pages, with --listen-client-urls",
     "services": "--services",
@@ -30,6 +32,7 @@ _SELECTED_BY: Final = {
 #: Without such a plugin, or such an option of the frontend, the member would be less protected than its operator thinks.
 _PROTECTING_KINDS: Final = ("wrapper", "authorizer", "admission", "observer")
 _PROTECTING_OPTIONS: Final = ("client_cert_allowed_cn", "client_cert_allowed_hostname", "client_crl_file")
+_KEY_ADVICE: Final = "create a key with `trimaran encryption add-key FILE`, and set --backup-key-file"
 
 
 class OptionsReport(NamedTuple):
@@ -37,18 +40,21 @@ class OptionsReport(NamedTuple):
 
     `unused`: settings without effect. `invalid`: errors that `config show` refuses. A member only logs them, because
     it may never need the plugin, and configurations that have always started must keep starting.
-    `doubtful`: values that are followed, but may be mistakes.
+    `doubtful`: values that are followed, but may be mistakes. `plain_backup`: why the backup may expose encrypted data.
     """
 
     unused: list[str]
     invalid: list[str]
     doubtful: tuple[str, ...] = ()
+    plain_backup: str = ""
 
     def log_to(self, log: Logger) -> None:
         for line in self.unused:
             log.warning("not followed", setting=line)
         for line in self.doubtful:
             log.warning("doubtful_setting", reason=line)
+        if self.plain_backup:
+            log.warning("backup_not_encrypted", reason=self.plain_backup, next_step=_KEY_ADVICE)
         for line in self.invalid:
             log.warning("invalid_plugin_options", reason=line, next_step="correct or remove them, then restart")
 
@@ -68,7 +74,7 @@ def selected_declaration(config: NodeConfig, plugins: Plugins, table: str) -> An
 def check_options(config: NodeConfig, plugins: Plugins) -> OptionsReport:
     """Find the problems with plugins' options and certificate settings that opening a node does not report.
 
-    Raises ConfigError for unused options that were meant to protect the member, and PluginError for a missing storage.
+    Raises ConfigError if the member would be less protected than it seems, and PluginError for a missing plugin.
     """
     report = OptionsReport(ignored_certificates(config), [])
     for table, options in config.plugin_options.items():
@@ -80,7 +86,17 @@ def check_options(config: NodeConfig, plugins: Plugins) -> OptionsReport:
             except PluginError as error:
                 report.invalid.append(str(error))
     _check_certificate_rules(config)
-    return report
+    return report._replace(plain_backup=_check_backup_key(config, plugins))
+
+
+def _check_backup_key(config: NodeConfig, plugins: Plugins) -> str:
+    """Wrappers do not apply to the backup. Returns a warning, if there is reason for one."""
+    wrappers = encrypting_wrappers(config, plugins) if has_plain_backup(config) else []
+    for each in wrappers:
+        if each.encrypts and each.name != "encrypted":  # that one reports its missing key itself
+            raise ConfigError(f"the wrapper {each.name} encrypts the data, but the backup has no key: {_KEY_ADVICE}")
+    names = ", ".join(each.name for each in wrappers if not each.encrypts)
+    return names and f"the backup is not encrypted, and the wrapper {names} does not say whether it encrypts the data"
 
 
 def _check_certificate_rules(config: NodeConfig) -> None:

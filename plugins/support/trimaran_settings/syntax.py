@@ -13,6 +13,7 @@ from datetime import timedelta
 from difflib import get_close_matches
 from enum import Enum
 from pathlib import Path
+from types import ModuleType
 from typing import Any, Final, NamedTuple
 
 from trimaran.api.quantities import parse_duration as parse_duration
@@ -135,14 +136,15 @@ def _file_mode(value: Any) -> str:
 
 
 def _plugin(value: Any) -> Any:
-    """A name, or a plugin's declaration."""
-    return value if hasattr(value, "api_version") else _text(value)
+    """A name, a path, a module, or a plugin's declaration."""
+    return value if isinstance(value, (str, os.PathLike, ModuleType)) or hasattr(value, "api_version") else _text(value)
 
 
 def _plugins(value: Any) -> tuple[Any, ...]:
-    """Names with commas, or a list of names and objects."""
+    """Names and paths with commas, or a list of those and of objects."""
     if isinstance(value, str):
-        return tuple(name.strip() for name in value.split(",") if name.strip())
+        is_whole = hasattr(value, "source") or (value.endswith(".py") and os.path.isfile(value))
+        return (value,) if is_whole else tuple(name.strip() for name in value.split(",") if name.strip())
     if isinstance(value, (bool, int, float, Mapping)):
         raise ValueError(f"{value!r} is not a list of plugin names")  # noqa: TRY004
     parts = value if isinstance(value, Iterable) and not hasattr(value, "api_version") else [value]
@@ -153,6 +155,11 @@ def _one_or_more_plugins(value: Any) -> Any:
     """A single plugin is not put in a tuple."""
     plugins = _plugins(value)
     return plugins[0] if len(plugins) == 1 else plugins
+
+
+def _transports(value: Any) -> Any:
+    """A list, or a mapping from the schemes."""
+    return dict(value) if isinstance(value, Mapping) and value else _plugins(value or ())
 
 
 def _urls(value: Any) -> tuple[str, ...]:
@@ -221,6 +228,7 @@ FILE_MODE: Final = Syntax("MODE", _file_mode)
 PLUGIN: Final = Syntax("PLUGIN", _plugin)
 PLUGINS: Final = Syntax("PLUGINS", _plugins, format=_text)
 ONE_OR_MORE_PLUGINS: Final = Syntax("PLUGINS", _one_or_more_plugins, format=_text)
+TRANSPORTS: Final = Syntax("PLUGINS", _transports, format=",".join)
 URLS: Final = Syntax("URLS", _urls, format=_text)
 OPTIONS: Final = Syntax("NAME=VALUE", _options, repeated=True)
 #: Text as for etcd, or seconds or revisions as a number. A file's numbers count as text.

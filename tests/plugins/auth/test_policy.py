@@ -215,6 +215,10 @@ def test_mistakes_are_reported(content, message):
         ('users = ["a"]\ndeny = [{ key = "a/", access = "read" }]', "write prefix instead of key"),
         ('groups = ["temp-*"]', '"temp-*" matches only that exact name'),
         ('users = ["a "]', 'write "a"'),
+        ('users = ["a\\u200b"]', "ends with U+200B ZERO WIDTH SPACE"),
+        ('users = ["a"]\ndeny = [{ prefix = "a/\\u00a0", access = "read" }]', "ends with U+00A0 NO-BREAK SPACE"),
+        ('users = ["a"]\ndeny = [{ prefix = "\\ufeffa/", access = "read" }]', "begins with U+FEFF"),
+        ('users = ["a"]\nallow = [{ key = "a\\t", access = "read" }]', "ends with U+0009"),
         ("deny = [{ admin = true }]", "nobody has this role"),
     ],
 )

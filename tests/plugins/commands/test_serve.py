@@ -92,7 +92,7 @@ def test_data_directory_that_cannot_be_used_is_an_error_without_a_traceback(tmp_
     (foreign / "state.db").write_text("hello")
     result = invoke("serve", "--data-dir", str(foreign), "--listen-client-urls", "http://127.0.0.1:0")
     assert result.exit_code == 1
-    assert result.output.startswith("Error: ")
+    assert [line[:7] for line in result.output.splitlines() if '"info"' not in line] == ["Error: "]
     assert str(foreign) in result.output
     assert [path.name for path in foreign.iterdir()] == ["state.db"]
 
@@ -133,6 +133,7 @@ def test_serving_imports_no_other_command() -> None:
         "fallbacks",
         "health_check",
         "memory",
+        "plugin_flags",
         "process_one",
         "protections",
         "serve",

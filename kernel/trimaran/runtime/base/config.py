@@ -109,8 +109,8 @@ class NodeConfig(SharedSettings):
     listen_peer_urls: Sequence[str] = ()
     client_tls: TlsFiles = TlsFiles()
     peer_tls: PeerTlsFiles = PeerTlsFiles()
-    #: Transport plugins by scheme, for embedders that pass objects instead of installing them.
-    transports: Mapping[str, TransportPlugin] = field(default_factory=dict)
+    #: Transport plugins that are not installed, by scheme.
+    transports: Mapping[str, str | TransportPlugin] = field(default_factory=dict)
     heartbeat_interval_s: float = _MEMBER.heartbeat_s
     election_timeout_s: float = _MEMBER.election_s
     snapshot_count: int = _MEMBER.snapshot_count
@@ -262,7 +262,7 @@ class NodeConfig(SharedSettings):
         if not rest or (scheme not in PEER_SCHEMES and scheme not in self._peer_schemes):
             raise ConfigError(
                 f"--{setting} has {url!r}; write scheme://host:port, where the scheme names a peer transport: http (or tcp), "
-                "https (or tls), nacl, unix"
+                "https (or tls), nacl, unix, or one in --transports"
             )
         if "/" in rest.removesuffix("/") and scheme in HOST_SCHEMES:
             raise ConfigError(f"--{setting} has {url!r}, with a path: write only scheme://host:port")

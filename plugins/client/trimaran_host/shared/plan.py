@@ -65,7 +65,7 @@ def make_plan(location: str | os.PathLike[str] | None, keywords: Mapping[str, An
     settings, code = pickled((with_absolute_paths(given, resolved.config), resolved.ignored, resolved.doubtful))
     later: dict[str, str] = {name: repr(resolved.values[name]) for name in LOG_SETTINGS if name in given}
     later |= ({PLUGIN_CODE: code} if code else {}) | plugin_versions(given, resolved.config)
-    terms = Terms(trimaran.__version__, comparable(given, resolved.config.plugin_options) | later)
+    terms = Terms(trimaran.__version__, comparable(given, resolved.config) | later)
     return Plan(Path(os.path.realpath(resolved.config.data_dir)), terms, tuple(given), settings)
 
 

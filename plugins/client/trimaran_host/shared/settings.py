@@ -22,8 +22,10 @@ from trimaran.node import ConfigError, NodeConfig, selected_plugins
 from trimaran_host.shared.terms import PLUGIN
 from trimaran_settings import syntax
 from trimaran_settings.build import complete
+from trimaran_settings.declared import DeclaredOptions
 from trimaran_settings.model import BACKUP, SETTINGS
-from trimaran_settings.plugin_options import PluginOptions, is_path_option
+from trimaran_settings.plugin_files import given_plugins
+from trimaran_settings.plugin_options import is_path_option
 from trimaran_settings.protections import named
 from trimaran_settings.targets import Option
 
@@ -36,7 +38,7 @@ _NOT_COMPARED: Final = frozenset(
 )
 
 
-def comparable(given: Mapping[str, Any], plugin_options: PluginOptions) -> dict[str, str]:
+def comparable(given: Mapping[str, Any], config: NodeConfig) -> dict[str, str]:
     """The settings that differ from their defaults, as text. Values that may contain a secret are hashed."""
     defaults = complete({"listen_client_urls": ()})
     values = {**given, **complete({"listen_client_urls": (), **given})}
@@ -47,9 +49,12 @@ def comparable(given: Mapping[str, Any], plugin_options: PluginOptions) -> dict[
         for name, value in values.items()
         if name not in _NOT_COMPARED and value != defaults.get(name)
     }
-    for table, options in plugin_options.items():
+    declared = DeclaredOptions(config)
+    for table, options in config.plugin_options.items():
         for name, value in options.items():
-            is_path = is_path_option(name, value) or ((table, name) == (BACKUP, "url") and "://" not in str(value))
+            # A path that only its field declares stays hashed, because hosts of release 0.6 compare it that way.
+            is_path = is_path_option(name, value) and declared.is_path(table, name, value)
+            is_path |= (table, name) == (BACKUP, "url") and isinstance(value, str | Path) and "://" not in str(value)
             text = os.path.abspath(os.path.expanduser(value)) if is_path else _hashed(value)
             if (table, name) == (BACKUP, "restore"):  # differences.py reads it
                 text = str(value).lower()
@@ -58,7 +63,8 @@ def comparable(given: Mapping[str, Any], plugin_options: PluginOptions) -> dict[
 
 
 def _setting_text(name: str, value: Any) -> str:
-    if name not in SETTINGS or SETTINGS[name].key in SECRET_SETTINGS:
+    has_options = name == "auth_token" and isinstance(value, str) and re.match(r"(?!jwt,|simple,)[^,]*,", value)
+    if name not in SETTINGS or SETTINGS[name].key in SECRET_SETTINGS or has_options:
         return _hashed(value)
     if SETTINGS[name].syntax in (syntax.FILE, syntax.DIRECTORY):
         return os.path.abspath(str(value))
@@ -106,7 +112,7 @@ def _code_hash(modules: Set[str]) -> str:
     sources = []
     for name in sorted(modules):
         file = getattr(sys.modules.get(name), "__file__", None)
-        if file and name.partition(".")[0] not in (*sys.stdlib_module_names, "trimaran"):
+        if file and name.partition(".")[0] not in (*sys.stdlib_module_names, "trimaran", "trimaran_settings"):
             with suppress(OSError):  # it is in an archive
                 sources.append(Path(file).read_bytes())
     return _hashed(sources) if sources else ""
@@ -119,8 +125,8 @@ def pickled(value: Any) -> tuple[bytes, str]:
         pickler.dump(value)
     except Exception as error:  # an object's own `__reduce__` may raise anything
         raise ConfigError(
-            f"a setting cannot be passed to the store's host process ({error}): define the plugin at the top level of "
-            "a module of its own, or use open_node_blocking, which runs the node in this process"
+            f"a setting cannot be passed to the store's host process ({error}): put the plugin in a file of its "
+            "own and pass its path or module, or use open_node_blocking, which runs the node in this process"
         ) from error
     return file.getvalue(), _code_hash(pickler.modules)
 
@@ -134,6 +140,8 @@ def plugin_versions(given: Mapping[str, Any], config: NodeConfig) -> dict[str, s
         }
     if code := pickled({name: value for name, value in given.items() if name not in own})[1]:
         found["objects"] = code
+    for kind, name in given_plugins(config):
+        found[f"{kind}.{name}"] = f"{name.source.version} in {name.source.location}"
     peers = f"{config.listen_peer_urls} {config.initial_cluster}"
     for package in distributions():
         points = [each for each in package.entry_points if re.match(r"trimaran\.(?!commands|kernel)", each.group)]

@@ -17,7 +17,7 @@ from trimaran.disk.datadir import is_used
 from trimaran.disk.fsync import replace_file
 from trimaran.hooks.loader import Plugins
 from trimaran.hooks.log import Logger, QuietLog
-from trimaran.node import ConfigError, Node, NodeConfig, open_node
+from trimaran.node import ConfigError, Node, NodeConfig, open_node, plugin_inventory
 from trimaran.runtime import node as runtime
 from trimaran.runtime.storage.repair_files import read_peers
 from trimaran_backup.guard import after_swap, without_restore
@@ -37,6 +37,7 @@ async def start_node(
     config: NodeConfig, discovery: Discovery, plugins: Plugins, log: Logger, launcher: Launcher | None = None
 ) -> AsyncIterator[Node]:
     """Find the members, restore or check the backup, open the node, and record its settings. Raises a StartupError."""
+    log.info("plugins", selected=plugin_inventory(config, plugins))
     given = config = await discovery.settled(config, log)
     after_swap(config, log)
     is_new, recorded = not is_used(config.data_dir), _recorded(config, log)

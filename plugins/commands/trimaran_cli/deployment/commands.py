@@ -5,7 +5,8 @@ from __future__ import annotations
 import os
 import re
 import socket
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from itertools import takewhile
 from pathlib import Path
 from typing import Any
 
@@ -14,6 +15,7 @@ import trio
 
 from trimaran.failures import StartupError, failures_of
 from trimaran.hooks.order import AwayError, SharedLogError
+from trimaran.node import NodeConfig
 from trimaran_cli.ctl.printer_keys import counted
 from trimaran_cli.deployment.certificates import CERTIFICATE_DAYS
 from trimaran_cli.deployment.changes import directory_argument, scp_target
@@ -23,10 +25,16 @@ from trimaran_cli.deployment.directory import member_folders, require_empty, she
 from trimaran_cli.deployment.plan import CA_FOLDER, LOG_FILE, PROFILE, Member, parse_hosts, plan_members
 from trimaran_cli.deployment.runner import Runner
 from trimaran_cli.deployment.seeding import Source, write_seeded
-from trimaran_cli.values import PluginOption, UserPath
+from trimaran_cli.plugin_flags import PluginFlag
+from trimaran_cli.settings import F
+from trimaran_cli.values import Parsed, PluginOption, UserPath
 from trimaran_settings.config_file import CONFIG_DIR
+from trimaran_settings.model import SETTINGS
+from trimaran_settings.plugin_options import PluginOptions, with_option_flags, with_order_options
 from trimaran_support.locations import expand_home
 from trimaran_tools.snapshot_file import RestoreError
+
+Options = Sequence[tuple[str, Any]]
 
 
 def backup_location(text: str) -> str:
@@ -37,6 +45,12 @@ def backup_location(text: str) -> str:
     if expand_home(text).startswith("~"):
         raise ValueError(f"the home directory in {text!r} is unknown: pass an absolute path")
     return text if is_s3 else str(Path(expand_home(text)).absolute())
+
+
+def _plugin_flag(name: str, text: str, **options: Any) -> Callable[[F], F]:
+    return click.option(
+        f"--{SETTINGS[name].key}", cls=PluginFlag, type=Parsed(SETTINGS[name].syntax), help=text, **options
+    )
 
 
 @click.command()
@@ -74,11 +88,36 @@ def backup_location(text: str) -> str:
     show_default="the one that the store was last opened with",
     help="Key file of an encrypted --from.",
 )
-@click.option("--storage", metavar="PLUGIN", help="Storage backend. Over a shared log, it is used for a state cache.")
-@click.option("--log-storage", metavar="PLUGIN", help="Storage backend for the Raft log.")
-@click.option("--transport", metavar="PLUGIN", show_default="tls", help="Transport between the members, such as nacl.")
-@click.option("--wrappers", metavar="PLUGINS", help="Storage wrappers. For `encrypted`, a key is created.")
-@click.option("--order", metavar="PLUGIN", show_default="raft", help="Replication backend, such as postgresql.")
+@click.option(
+    "--source-plugin-option",
+    type=PluginOption(),
+    multiple=True,
+    show_default="those that the store has recorded, or else --plugin-option",
+    help="Option of the storage or a wrapper of --from: KIND.NAME.OPTION=VALUE.",
+)
+@_plugin_flag("storage", "Storage backend. Over a shared log, it is used for a state cache.")
+@_plugin_flag("log_storage", "Storage backend for the Raft log.")
+@click.option(
+    "--transport",
+    cls=PluginFlag,
+    metavar="PLUGIN",
+    show_default="tls",
+    help="Transport between the members, such as nacl.",
+)
+@_plugin_flag(
+    "wrappers", "Storage wrappers. A key is created for `encrypted`, or for the backup if another one encrypts."
+)
+@_plugin_flag("auth_passwords", "Plugin that checks passwords.")
+@_plugin_flag("auth_token", "Plugin that issues or checks tokens.")
+@_plugin_flag(
+    "auth_callers", "Plugins that identify users by their connection. `certificate` is added, unless it is listed."
+)
+@_plugin_flag(
+    "authorization", "Authorizers, in the order in which they are consulted. `policy` is added, unless it is listed."
+)
+@_plugin_flag("admission", "Admission checks.")
+@_plugin_flag("observers", "Observers.")
+@_plugin_flag("order", "Replication backend, such as postgresql.", show_default="raft")
 @click.option("--order-option", type=PluginOption(), multiple=True, help="Its option: NAME=VALUE, such as dsn=...")
 @click.option(
     "--plugin-option", type=PluginOption(), multiple=True, help="Any plugin's option: KIND.NAME.OPTION=VALUE."
@@ -90,24 +129,38 @@ def init(
     backup_url: str | None,
     origin: Path | None,
     encryption_key_file: Path | None,
+    transport: str | None,
+    source_plugin_option: Options,
+    order_option: Options,
+    plugin_option: Options,
+    plugin_options: PluginOptions | None = None,
     **plugins: Any,
 ) -> None:
     """Create a cluster with TLS, access control and continuous backup.
 
     Writes the certificates, a folder for each member, and a client profile with root's credential. DIRECTORY must be new
-    or empty: nothing is ever overwritten. Nothing is written unless the plugins accept their options.
+    or empty: nothing is ever overwritten. Nothing is written unless the plugins accept their options. A plugin that is
+    given as the path of a .py file is copied to each member's folder.
     """
     if encryption_key_file and not origin:
         raise click.UsageError("--encryption-key-file is for --from; to encrypt the cluster, pass --wrappers encrypted")
+    if source_plugin_option and not origin:
+        raise click.UsageError("--source-plugin-option is for --from")
     members = plan_members(hosts or (), port)
     try:
         require_empty(directory)
         if not hosts:
             require_free_ports(members)
-        source = Source(origin, encryption_key_file) if origin else None
+        options = with_order_options(plugin_options or {}, plugins["order"] or "raft", order_option)
+        options, source = with_option_flags(options, plugin_option), None
+        if origin:
+            target = NodeConfig(**{name: value for name, value in plugins.items() if value}, plugin_options=options)
+            source = Source(origin, encryption_key_file, target, with_option_flags({}, source_plugin_option))
         if source and (source.wrappers or source.keys is not None) and plugins["wrappers"] is None:
-            plugins["wrappers"] = source.wrappers or "encrypted"
-        chosen = compose(backup_url or f"{CONFIG_DIR}/{'backup' if hosts else '../backup'}", **plugins)
+            plugins["wrappers"] = source.wrappers or ("encrypted",)  # plain names, so `compose` requires installed ones
+        chosen = compose(
+            backup_url or f"{CONFIG_DIR}/{'backup' if hosts else '../backup'}", transport, options, plugins
+        )
         files = cluster_files(directory, members, chosen)
         check_files(files, members[0], is_remote=bool(hosts))
         if source:
@@ -123,12 +176,23 @@ def init(
     click.echo(f"Renew the certificates within {CERTIFICATE_DAYS} days: trimaran cluster renew {shell_word(directory)}")
     if (key := members[0].folder / "data.key") in files:
         click.echo(f"Keep a copy of {directory / key} elsewhere: without it, the data and the backup are lost.")
+    if (key := members[0].folder / "backup.key") in files:
+        click.echo(f"Keep a copy of {directory / key} elsewhere: without it, the backup is lost.")
+    for line in _access_notes(plugins):
+        click.echo(line)
     if chosen.transport and chosen.transport.name == "tcp":
         click.echo("Warning: anyone who can reach a peer port has full access, because tcp has no authentication.")
     if hosts:
         click.echo("\n".join(_steps_for_hosts(directory, members, backup_url)))
     else:
         click.echo(f"Next: trimaran cluster run {shell_word(directory)}")
+
+
+def _access_notes(plugins: Mapping[str, Any]) -> Iterator[str]:
+    if earlier := list(takewhile(lambda name: name != "policy", plugins["authorization"] or ())):
+        yield f"The policy is consulted after {', '.join(earlier)}, which must not deny the users root and task:backup."
+    if any(plugins[name] for name in ("auth_passwords", "auth_token", "auth_callers")):
+        yield "The policy gives full access to any user that an auth plugin calls root."
 
 
 def require_free_ports(members: Sequence[Member]) -> None:

@@ -4,85 +4,120 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
 import click
 import trio
 
-from trimaran.hooks.loader import Plugins, make_options
+from trimaran.hooks.loader import GivenName, PluginError, Plugins, make_options
 from trimaran.hooks.log import QuietLog
+from trimaran.hooks.option_fields import SecretUnavailableError
 from trimaran.hooks.order import AwayError
 from trimaran.hooks.transport import UNIX, TransportError, TransportOptions, TransportPlugin
-from trimaran.node import ConfigError, NodeConfig, check_plugins
-from trimaran_cli.deployment.directory import write_files
+from trimaran.node import ConfigError, NodeConfig, check_plugins, encrypting_wrappers
+from trimaran_cli.deployment.directory import read_text, write_files
 from trimaran_cli.deployment.existing import MemberFolder
 from trimaran_cli.deployment.plan import LOOPBACK, Composition, Member
 from trimaran_settings.config_file import CONFIG_DIR
-from trimaran_settings.plugin_options import is_path_option, merged, with_option_flags
+from trimaran_settings.declared import DeclaredOptions
+from trimaran_settings.plugin_files import given_plugins
+from trimaran_settings.plugin_options import PluginOptions, each_option
 from trimaran_settings.selection import check_options
 from trimaran_support.locations import expand_home
 from trimaran_support.temporary import temporary_folder
 from trimaran_tools.fill_log import open_new_log
 
 _BUILT_IN: Final = ("tcp", "tls", "nacl")
-Options = Sequence[tuple[str, Any]]
+#: Root's profile, the users and the backup depend on these plugins, so each is added to its list.
+_NEEDED: Final = {"authorization": "policy", "auth_callers": "certificate"}
 
 
-def compose(
-    backup_url: str, transport: str | None, order_option: Options, plugin_option: Options, **names: str | None
-) -> Composition:
-    """`names` are the settings that select plugins."""
-    plugins, settings = (
-        Plugins(),
-        {name.replace("_", "-"): value.replace(" ", "") for name, value in names.items() if value},
-    )
-    order = plugins.order(settings.get("order", "raft"))
-    for storage in filter(None, (names["storage"], names["log_storage"])):
+def compose(backup_url: str, transport: str | None, options: PluginOptions, selected: Mapping[str, Any]) -> Composition:
+    """`selected` has the parsed settings that select plugins, by keyword."""
+    plugins, selected = Plugins(), {name: value for name, value in selected.items() if value}
+    for name, needed in _NEEDED.items():
+        if name in selected and needed not in selected[name]:
+            selected[name] = (*selected[name], needed)
+    config = NodeConfig(**selected, transports={transport: transport} if transport else {})
+    order, settings = plugins.order(config.order), {}
+    for storage in filter(None, (selected.get("storage"), selected.get("log_storage"))):
         if not plugins.storage(storage).on_disk:
             raise ConfigError(f"the storage {storage} keeps nothing on disk, so a restart would lose the data")
     if transport == UNIX:
         raise ConfigError("--transport needs one with host:port addresses, such as tls or nacl")
     if order.open_consensus is None:
-        if transport or names["log_storage"]:
+        if transport or "log_storage" in selected:
             raise ConfigError(f"--transport and --log-storage have no effect with --order {order.name}")
-        if names["storage"]:
+        if "storage" in selected:
             settings["state-cache-dir"] = f"{CONFIG_DIR}/cache"
-    given = with_option_flags(merged({}, f"order.{order.name}", dict(order_option)), plugin_option)
-    options = {
-        table: {name: _anchored(name, value) for name, value in values.items()} for table, values in given.items()
-    }
+    selected |= {"transports": transport} if isinstance(transport, GivenName) else {}
     return Composition(
-        backup_url, plugins.transport(transport or "tls") if order.open_consensus else None, settings, options
+        backup_url,
+        plugins.transport(transport or "tls") if order.open_consensus else None,
+        {name.replace("_", "-"): _written(value) for name, value in selected.items()} | settings,
+        each_option(options, partial(DeclaredOptions(config).anchored, anchor=_anchored)),
+        _plugin_files(config),
+        bool(encrypting_wrappers(config, plugins)) and "encrypted" not in config.wrappers,
     )
 
 
-def _anchored(name: str, value: Any) -> Any:
-    is_relative = is_path_option(name, value) and not value.startswith(CONFIG_DIR)
-    return os.path.abspath(expand_home(value)) if is_relative else value
+def _written(value: Any) -> Any:
+    """Files are written as a list, because the folder's path may have a comma."""
+    if isinstance(value, GivenName):
+        return f"{CONFIG_DIR}/{Path(value.source.location).name}"
+    if isinstance(value, tuple):
+        return list(map(_written, value)) if any(isinstance(each, GivenName) for each in value) else ",".join(value)
+    return value.replace(" ", "")
+
+
+def _plugin_files(config: NodeConfig) -> dict[str, str]:
+    files: dict[str, str] = {}
+    for _, plugin in given_plugins(config):
+        path = Path(plugin.source.location)
+        if files.setdefault(path.name, read_text(path)) != read_text(path):
+            raise ConfigError(f"two different plugins have the file name {path.name}: rename one")
+    return files
+
+
+def _anchored(path: str) -> str:
+    is_relative = path and not path.startswith(CONFIG_DIR) and "://" not in path
+    return os.path.abspath(expand_home(path)) if is_relative else path
 
 
 def check_files(files: Mapping[Path, str], member: Member, *, is_remote: bool) -> None:
     """The checks of `trimaran config show`. A shared log must also be reachable and unused."""
     with temporary_folder() as folder:
         write_files(folder, {path: text for path, text in files.items() if path.is_relative_to(member.folder)})
-        tried, plugins = MemberFolder(folder / member.folder), Plugins()
-        report = check_options(tried.config, plugins)
-        if problems := [*report.invalid, *report.unused]:
-            raise ConfigError("; ".join(problems))
-        # The backup's destination, and the library for it, may exist only on the members' machines.
-        trio.run(check_plugins, replace(tried.config, tasks=()) if is_remote else tried.config, plugins, QuietLog())
-        if tried.transport and tried.transport.name not in _BUILT_IN:
-            trio.run(_try_to_listen, tried.transport, tried.config)
+        tried = MemberFolder(folder / member.folder)
         try:
-            if tried.transport is None:
-                open_new_log(tried.config, plugins).close()
-        except AwayError as error:
-            if not is_remote:
+            _check(tried, is_remote=is_remote)
+        except (AwayError, PluginError) as error:
+            # A database or a secret may be available only on the members' machines.
+            if not (
+                is_remote and (isinstance(error, AwayError) or isinstance(error.__cause__, SecretUnavailableError))
+            ):
                 raise
-            click.echo(f"Warning: {tried.config.order} cannot be checked from this machine: {error}", err=True)
+            subject = tried.config.order if isinstance(error, AwayError) else "the plugins"
+            click.echo(f"Warning: {subject} cannot be checked from this machine: {error}", err=True)
+
+
+def _check(tried: MemberFolder, *, is_remote: bool) -> None:
+    config, plugins = tried.loaded_config, Plugins()
+    report = check_options(config, plugins)
+    if report.unused:
+        raise ConfigError("; ".join([*report.invalid, *report.unused]))
+    # The backup's destination, and the library for it, may exist only on the members' machines.
+    trio.run(check_plugins, replace(config, tasks=()) if is_remote else config, plugins, QuietLog())
+    if tried.transport and tried.transport.name not in _BUILT_IN:
+        trio.run(_try_to_listen, tried.transport, config)
+    if report.invalid:
+        raise ConfigError("; ".join(report.invalid))
+    if tried.transport is None:
+        open_new_log(config, plugins).close()
 
 
 async def _try_to_listen(plugin: TransportPlugin, config: NodeConfig) -> None:

@@ -1,7 +1,7 @@
 """The text of every file of a new cluster.
 
 Invariants: access control is in each member's files, not in the store, so it applies from the first request. A member's
-folder has no keys but its own and the one for encryption at rest, and names its files relative to itself.
+folder has no keys but its own and those for encryption at rest, and names its files relative to itself.
 """
 
 from __future__ import annotations
@@ -32,7 +32,9 @@ from trimaran_cli.deployment.plan import (
 from trimaran_encrypted.cipher import new_key
 from trimaran_encrypted.key_file import KeyFile, write_key_file
 from trimaran_settings.config_file import CONFIG_DIR
+from trimaran_settings.model import BACKUP
 from trimaran_settings.plugin_options import merged
+from trimaran_settings.syntax import PLUGINS
 from trimaran_support.sockets import address_of
 from trimaran_support.temporary import temporary_folder
 
@@ -87,8 +89,11 @@ def cluster_files(directory: Path, members: Sequence[Member], chosen: Compositio
     if peers:
         files |= pair(CA_FOLDER / "peer-ca", peers.own)
         common |= {"peer-ca.crt": peers.own.certificate, "peer-ca.crl": peers.revocation_list(())}
-    options = chosen.plugin_options
-    if "encrypted" in chosen.settings.get("wrappers", "").split(",") and _ENCRYPTED not in options:
+    options, common = chosen.plugin_options, common | dict(chosen.files)
+    if chosen.needs_backup_key and not options.get(BACKUP, {}).keys() & {"key_file", "key-file"}:
+        common["backup.key"] = _new_data_key()
+        options = merged(options, BACKUP, {"key_file": f"{CONFIG_DIR}/backup.key"})
+    if "encrypted" in PLUGINS.parse(chosen.settings.get("wrappers", "")) and _ENCRYPTED not in options:
         common["data.key"] = _new_data_key()
         options = merged(options, _ENCRYPTED, {"key_file": f"{CONFIG_DIR}/data.key"})
     if transport and transport.keys and _has_key_option(transport):
@@ -153,17 +158,19 @@ def _configuration(name: str, tables: Mapping[str, Any], token: str, chosen: Com
         kind, _, plugin = table.partition(".")
         plugins.setdefault(kind, {})[plugin] = options
     peers = (_PEER_TLS if uses_tls(chosen.transport) else "") + (_JOINING.format(token) if chosen.transport else "")
+    settings = dict(chosen.settings)
+    authorization = tomlkit.item(settings.pop("authorization", "policy")).as_string()
     return f"""\
 # Start this member with `trimaran cluster run FOLDER`, or `trimaran serve --config-file FILE`.
 # `trimaran serve --help` lists all settings. {CONFIG_DIR} is the folder of this file.
 name = "{name}"
 data-dir = "{CONFIG_DIR}/data"
-{tomlkit.dumps(chosen.settings)}
+{tomlkit.dumps(settings)}
 # Clients need a certificate from the CA. The policy gives them their permissions.
 client-cert-auth = true
 trusted-ca-file = "{CONFIG_DIR}/ca.crt"
 client-crl-file = "{CONFIG_DIR}/ca.crl"
-authorization = "policy"
+authorization = {authorization}
 policy-file = "{CONFIG_DIR}/policy.toml"
 
 # Certificates are valid for {CERTIFICATE_DAYS} days. Renew them with `trimaran cluster renew`.

@@ -21,12 +21,14 @@ from trimaran.failures import StartupError
 from trimaran.hooks.loader import Plugins
 from trimaran.hooks.order import AwayError
 from trimaran.hooks.transport import TransportPlugin, canonical, scheme_of
+from trimaran.node import NodeConfig
 from trimaran_cli.deployment.directory import members_in, require_complete, require_no_copy
 from trimaran_cli.deployment.plan import CONFIG_FILE, HOSTS_FOLDER, LOG_FILE, PROFILE, REMOVED_FOLDER
 from trimaran_client.file_locks import LockFile, is_locked
 from trimaran_client.values_cluster import Member
 from trimaran_settings.config_file import MARKS, REMOVAL_MARK, RESTORE_MARK, read_config_file
 from trimaran_settings.keywords import resolve
+from trimaran_settings.plugin_files import identified
 from trimaran_support import revoked_keys
 from trimaran_support.text import text_of
 
@@ -47,19 +49,28 @@ class MemberFolder:
         self.file = listed_in or self.folder / CONFIG_FILE
         read = read_config_file(self.file, folder.name if self.is_lost else None)
         self.marks = {mark for mark in MARKS if read.values.pop(mark, None) is not None}
-        with chdir(self.file.parent):
-            self.config, self.values, *_ = resolve({**read.settings(), "plugin_options": read.plugin_options})
+        self._settings = {**read.settings(), "plugin_options": read.plugin_options}
+        with chdir(self.file.parent):  # a missing file of another plugin must not block the commands that repair it
+            needed = identified({name: self._settings.get(name) for name in ("order", "transports")})
+            self.config, self.values, *_ = resolve(self._settings | needed, may_name_code=False)
         self.name = self.config.name
         self.data_dir = self.folder / ("data" if self.is_lost else self.config.data_dir)
         self.client_url = (self.config.advertise_client_urls or self.config.listen_client_urls)[0]
         self.host = urlsplit(self.client_url).hostname or ""
 
     @cached_property
+    def loaded_config(self) -> NodeConfig:
+        """Unlike `config`, it has loaded all files of plugins. Raises PluginError."""
+        with chdir(self.file.parent):
+            return resolve(self._settings).config
+
+    @cached_property
     def transport(self) -> TransportPlugin | None:
         """None over a shared log."""
         if Plugins().order(self.config.order).open_consensus is None:
             return None
-        return Plugins().transport(scheme_of(self.config.initial_advertise_peer_urls[0]))
+        scheme = scheme_of(self.config.initial_advertise_peer_urls[0])
+        return Plugins().transport(self.config.transports.get(scheme, scheme))
 
     @property
     def ports(self) -> list[int]:

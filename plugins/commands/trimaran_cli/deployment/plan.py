@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from ipaddress import ip_address
 from pathlib import Path
 from typing import Any, Final
@@ -56,12 +56,17 @@ class Member:
 
 @dataclass(frozen=True)
 class Composition:
-    """`settings` are further lines for each member's file. `transport` is None over a shared log."""
+    """`settings` are further lines for each member's file. `transport` is None over a shared log.
+
+    `files` are the plugins' files for each member's folder, by name. `needs_backup_key`: a third party's wrapper may encrypt.
+    """
 
     backup_url: str
     transport: TransportPlugin | None
-    settings: Mapping[str, str]
+    settings: Mapping[str, Any]
     plugin_options: Mapping[str, Mapping[str, Any]]
+    files: Mapping[str, str] = field(default_factory=dict)
+    needs_backup_key: bool = False
 
 
 def url(host: str, port: int, scheme: str = "https") -> str:

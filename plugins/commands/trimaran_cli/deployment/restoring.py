@@ -21,6 +21,7 @@ from typing import Any, Final
 import click
 
 from trimaran.disk.datadir import is_used, read_format
+from trimaran.hooks.option_fields import reference_in
 from trimaran.hooks.order import SharedLogError
 from trimaran.node import NodeConfig
 from trimaran_backup.catalog import Catalog, Target, only_catalog
@@ -41,10 +42,11 @@ from trimaran_cli.deployment.delivery import instructions, parcel_of, write_step
 from trimaran_cli.deployment.directory import read_text, shell_word
 from trimaran_cli.deployment.existing import Deployment, MemberFolder, maintaining, read_toml
 from trimaran_cli.deployment.members import plan_profiles, stopping_advice
-from trimaran_cli.deployment.seeding import Restore, Source
+from trimaran_cli.deployment.seeding import Restore, Source, log_flags
 from trimaran_cli.into_log import target_directory
 from trimaran_cli.values import PluginOption, TimeType, UserPath
 from trimaran_settings.config_file import REMOVAL_MARK, RESTORE_MARK
+from trimaran_settings.plugin_options import with_order_options
 from trimaran_support.times import format_time
 from trimaran_tools.ownership import keeping_owner
 from trimaran_tools.restore import Restored
@@ -122,7 +124,7 @@ def restore(
                 fill = _from_history(source, target, bump_revision, encryption_key_file)
             job = _Restore(source, fill, members)
             if members[0].transport is None:
-                job.plan_new_log(changes, dict(order_option))
+                job.plan_new_log(changes, dict(with_order_options({}, "new", order_option).get("order.new", {})))
             elif order_option:
                 raise click.UsageError("--order-option is for a cluster over a shared log, such as PostgreSQL")
             else:
@@ -191,7 +193,7 @@ def _single_state(path: Path, target: Target, members: Sequence[MemberFolder], k
         if "encrypted" not in members[0].config.wrappers:
             raise RestoreError(f"{path} is encrypted, but this cluster is not: use `trimaran cluster init --from`")
         key_file = key_file or _key_file(members[0].config, "wrapper.encrypted")
-    return Source(path, members[0].folder / key_file if key_file else None)
+    return Source(path, members[0].folder / key_file if key_file else None, members[0].loaded_config, {})
 
 
 def _key_file(config: NodeConfig, *plugins: str) -> Path | None:
@@ -261,7 +263,7 @@ class _Restore:
             f"{each.name}={url}" for each in self.members for url in each.config.initial_advertise_peer_urls
         )
         config = replace(
-            member.config, data_dir=staging / "data", initial_cluster=listed, initial_cluster_token=self.token
+            member.loaded_config, data_dir=staging / "data", initial_cluster=listed, initial_cluster_token=self.token
         )
         with chdir(member.folder):
             self._restore(member, config)
@@ -271,15 +273,9 @@ class _Restore:
 
     def _fill_log(self, options: dict[str, Any]) -> None:
         member = self.members[0]
-        flags = {
-            **member.values,
-            "data_dir": None,
-            "order_option": options,
-            "plugin_options": member.config.plugin_options,
-        }
-        with chdir(member.folder), target_directory(flags) as made:
+        with chdir(member.folder), target_directory(log_flags(member.loaded_config, options)) as made:
             assert made is not None
-            self._restore(member, replace(member.config, data_dir=made, order="raft", state_cache_dir=None))
+            self._restore(member, replace(member.loaded_config, data_dir=made, order="raft", state_cache_dir=None))
 
     def _restore(self, member: MemberFolder, config: NodeConfig) -> None:
         restored = self.fill(config)
@@ -313,7 +309,7 @@ class _Restore:
 
 def _update(table: Any, values: dict[str, Any]) -> None:
     for key, value in values.items():
-        if isinstance(value, dict) and key in table:
+        if isinstance(value, dict) and key in table and not reference_in(value):
             _update(table[key], value)
         else:
             table[key] = value

@@ -27,8 +27,13 @@ from trimaran_cli.into_log import target_directory
 from trimaran_client.file_locks import is_locked
 from trimaran_client.recipes.snapshot import SnapshotIncomplete, save_snapshot
 from trimaran_client.remote.connecting import connect
+from trimaran_encrypted import Keyring
+from trimaran_encrypted.cipher import new_key
 from trimaran_encrypted.files import StreamEncoder
+from trimaran_encrypted.key_file import KeyFile, write_key_file
 from trimaran_settings.config_file import INIT_MARK
+from trimaran_settings.plugin_files import loader_for
+from trimaran_settings.plugin_options import PluginOptions, overlaid
 from trimaran_settings.record import read_record
 from trimaran_support.temporary import temporary_folder
 from trimaran_tools.closed_store import read_closed_store
@@ -41,21 +46,30 @@ Restore = Callable[[NodeConfig], Restored]
 
 
 class Source:
-    """A data directory or a snapshot file. Raises RestoreError, StartupError, OSError."""
+    """A data directory or a snapshot file. Raises RestoreError, StartupError, OSError.
 
-    def __init__(self, path: Path, key_file: Path | None) -> None:
-        self.path = path.resolve()
+    Its plugins must be installed, or be among the files of `target`. Each has the options that the source has recorded, or
+    else those of `target`; `options` override them.
+    """
+
+    def __init__(self, path: Path, key_file: Path | None, target: NodeConfig, options: PluginOptions) -> None:
+        self.path, self._plugins = path.resolve(), loader_for(target)
         if path.is_dir() and not is_used(path):
             raise RestoreError(f"{path} has no store: pass a data directory or a snapshot file")
-        record = read_record(path) if path.is_dir() else None
-        self._options: dict[str, Any] = record.settings.get("plugin_options", {}) if record else {}
+        record, stored = (read_record(path), read_format(path)) if path.is_dir() else (None, {})
+        #: The wrappers that change what the source stores.
+        self.wrappers = tuple(filter(None, stored.get("wrappers", "").split(",")))
+        tables = [f"storage.{stored.get(role)}" for role in ("state", "log")]
+        tables += [f"wrapper.{name}" for name in self.wrappers if name != "encrypted"]  # the target may get a new key
+        known = {table: target.plugin_options[table] for table in tables if table in target.plugin_options}
+        recorded = record.settings.get("plugin_options", {}) if record else {}
+        tables += [_ENCRYPTED]
+        self._options = overlaid(known | {table: recorded[table] for table in tables if table in recorded}, options)
         if key_file:
             self._options[_ENCRYPTED] = {"key_file": str(key_file)}
         table = self._options.get(_ENCRYPTED, {})
         self.keys = keyring_of(table.get("key_file") or table.get("key-file"))
-        #: The wrappers that change what the source stores, as a value of `--wrappers`.
-        self.wrappers = read_format(path).get("wrappers", "") if path.is_dir() else ""
-        if self.keys is None and "encrypted" in self.wrappers.split(","):
+        if self.keys is None and "encrypted" in self.wrappers:
             raise RestoreError(f"{path} is encrypted: pass its --encryption-key-file")
 
     @contextmanager
@@ -65,21 +79,28 @@ class Source:
             yield partial(run_restore, self.path, keys=self.keys, bump_revision=bump_revision)
         elif is_locked(self.path / LOCK):
             with temporary_folder() as folder:
-                trio.run(self._save, folder / "snapshot.db")
+                keys = self.keys or (_temporary_keys(folder / "key") if self.wrappers else None)
+                trio.run(self._save, folder / "snapshot.db", keys)
                 click.echo(f"Warning: {self.path} is open. Its writes from now on are not copied.", err=True)
-                yield partial(run_restore, folder / "snapshot.db", keys=self.keys, bump_revision=bump_revision)
+                yield partial(run_restore, folder / "snapshot.db", keys=keys, bump_revision=bump_revision)
         else:
-            with read_closed_store(self.path, self._options) as read:
+            with read_closed_store(self.path, self._options, self._plugins) as read:
                 state = StateSource(str(self.path), lambda _scratch: nullcontext(read))
                 yield lambda config: trio.run(restore_state, state, config, bump_revision)
 
-    async def _save(self, file: Path) -> None:
-        encoder = None if self.keys is None else StreamEncoder(self.keys.active())
+    async def _save(self, file: Path, keys: Keyring | None) -> None:
+        encoder = None if keys is None else StreamEncoder(keys.active())
         try:
             async with connect(str(self.path)) as client:
                 await save_snapshot(client, file, encoder=encoder)
         except (ApiError, SnapshotIncomplete) as error:
             raise RestoreError(f"{self.path} is open, and its snapshot failed ({error}): close it first") from error
+
+
+def _temporary_keys(path: Path) -> Keyring | None:
+    """For the snapshot of a store that a third party's wrapper may encrypt."""
+    write_key_file(path, KeyFile(key := new_key(), (key,)))
+    return keyring_of(path)
 
 
 def write_seeded(directory: Path, files: Mapping[Path, str], members: Sequence[Member], source: Source) -> None:
@@ -101,11 +122,16 @@ def write_seeded(directory: Path, files: Mapping[Path, str], members: Sequence[M
 def _fill(members: Sequence[MemberFolder], restore: Restore) -> Restored:
     first = members[0]
     if first.transport is not None:
-        return [restore(each.config) for each in members][-1]
-    flags = {**first.values, "data_dir": None, "order_option": (), "plugin_options": first.config.plugin_options}
-    with target_directory(flags) as made:
+        return [restore(each.loaded_config) for each in members][-1]
+    with target_directory(log_flags(first.loaded_config, {})) as made:
         assert made is not None
-        return restore(replace(first.config, data_dir=made, order="raft", state_cache_dir=None))
+        return restore(replace(first.loaded_config, data_dir=made, order="raft", state_cache_dir=None))
+
+
+def log_flags(config: NodeConfig, order_options: Mapping[str, Any]) -> dict[str, Any]:
+    """The argument of `target_directory` for a member's shared log."""
+    names = ("order", "storage", "log_storage", "wrappers", "plugin_options")
+    return {name: getattr(config, name) for name in names} | {"data_dir": None, "order_option": order_options}
 
 
 def _remove(path: Path) -> None:

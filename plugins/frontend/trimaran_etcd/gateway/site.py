@@ -38,7 +38,7 @@ from trimaran_etcd.gateway.statuses import error_body, http_status
 from trimaran_etcd.metrics.calls import CallMetrics
 from trimaran_etcd.metrics.checks import CheckMetrics
 from trimaran_etcd.metrics.exposition import CONTENT_TYPE
-from trimaran_support.secrets import without_secrets
+from trimaran_support.secrets import HIDDEN, without_secrets
 
 ANY_ORIGIN: Final = "*"
 _ALLOWED: Final = (
@@ -195,12 +195,18 @@ def command_line(words: Sequence[str]) -> Sequence[str]:
     for word in words:
         flag, equals, value = word.partition("=")
         if word.startswith("-") and setting not in SECRET_SETTINGS:
-            shown.append(flag + equals + without_secrets(flag.lstrip("-"), value))
+            shown.append(flag + equals + _public(flag.lstrip("-"), value))
             setting = "" if equals else flag.lstrip("-")
         else:
-            shown.append(without_secrets(setting, word))
+            shown.append(_public(setting, word))
             setting = ""
     return shown
+
+
+def _public(setting: str, value: str) -> str:
+    """Only a token plugin itself knows which of its options are secret."""
+    plugin, comma, _ = value.partition(",")
+    return f"{plugin},{HIDDEN}" if setting == "auth-token" and comma else str(without_secrets(setting, value))
 
 
 def _host(request: Request) -> str:

@@ -19,6 +19,8 @@ RECENT_S: Final = 900.0
 INTERVAL_S: Final = 1.0
 #: No role is expected to name this key, so a user who can read it is assumed to have read access to all keys.
 ANY_KEY: Final = b"\x01trimaran-doctor"
+#: Begins the version of a built-in plugin.
+BUILT_IN: Final = "trimaran "
 
 
 class Counters(NamedTuple):
@@ -112,6 +114,10 @@ class Reading:
     settings: Mapping[str, str] = field(default_factory=dict)
     certificates: Sequence[Certificate] = ()
     listeners: Sequence[Listener] = ()
+    #: The version of each plugin, by KIND.NAME.
+    plugins: Mapping[str, str] = field(default_factory=dict)
+    #: The wrappers that may encrypt the data, if the backup has no key.
+    bypassed_wrappers: Sequence[str] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -148,6 +148,8 @@ def _described(fields: Mapping[str, Any], at: float) -> Reading:
     if backup is not None and earlier and earlier["age_s"] > _BACKUP_RETRY_S:
         has_failed = _backup_failures(Metrics(fields["metrics"])) > _backup_failures(Metrics(earlier["metrics"]))
         backup = backup._replace(has_failed=has_failed)
+    if "plugins" in fields:  # since release 0.7
+        reading = _with_plugins(reading, fields["plugins"])
     return replace(
         reading,
         is_compacting=fields["is_compacting"],
@@ -164,6 +166,17 @@ def _described(fields: Mapping[str, Any], at: float) -> Reading:
         listeners=[
             Listener(each["side"], _text(each["url"])) for each in fields["listeners"] if not each["needs_credentials"]
         ],
+    )
+
+
+def _with_plugins(reading: Reading, fields: Mapping[str, Any]) -> Reading:
+    wrappers, backup = list(map(_text, fields["encrypting"])), _text(fields["backup"])
+    settings = {"the wrappers that encrypt": ",".join(wrappers) or "none"}
+    return replace(
+        reading,
+        plugins={name: _text(version) for name, version in fields["versions"].items()},
+        bypassed_wrappers=wrappers if backup == "plain" else (),
+        settings={**reading.settings, **settings, **({"the backup's encryption": backup} if backup else {})},
     )
 
 

@@ -11,6 +11,7 @@ from enum import IntEnum
 from typing import Final, NamedTuple
 
 from trimaran_diagnostics.checkup.facts import (
+    BUILT_IN,
     RECENT_S,
     SLOW_SYNC_S,
     Certificate,
@@ -408,6 +409,26 @@ def _settings(facts: Facts) -> Iterator[Finding]:
             yield Finding(Severity.WARNING, f"the members differ in {setting}", _grouped(values), step)
 
 
+def _plugins(facts: Facts) -> Iterator[Finding]:
+    if found := [
+        (each.name, ",".join(each.last.bypassed_wrappers)) for each in facts.members if each.last.bypassed_wrappers
+    ]:
+        evidence = f"the backup has no key, and these wrappers may encrypt the data: {_grouped(found)}"
+        step = (
+            f"run `trimaran encryption add-key FILE`, set --backup-key-file on all members, and {RESTART}; if the wrapper "
+            "does not encrypt, declare that with encrypts=False"
+        )
+        yield Finding(Severity.WARNING, "the backup is not encrypted", evidence, step)
+
+
+def notes(facts: Facts) -> Iterator[str]:
+    """Facts that are not problems. The check `versions` covers the built-in plugins."""
+    for plugin in sorted({plugin for each in facts.members for plugin in each.last.plugins}):
+        versions = [(each.name, each.last.plugins[plugin]) for each in facts.members if plugin in each.last.plugins]
+        if len({version for _, version in versions if not version.startswith(BUILT_IN)}) > 1:
+            yield f"the members run different versions of {plugin}: {_grouped(versions)}"
+
+
 # -- wording
 
 
@@ -450,4 +471,5 @@ CHECKS: Final[Mapping[str, Callable[[Facts], Iterable[Finding]]]] = {
     "history": _history,
     "versions": _versions,
     "settings": _settings,
+    "plugins": _plugins,
 }

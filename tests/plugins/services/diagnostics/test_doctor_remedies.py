@@ -42,6 +42,8 @@ TROUBLED = Reading(
     counters=Counters(9, 9, 9),
     clock=Clock(9, 0),
     settings={"a": "2"},
+    plugins={"storage.a": "2"},
+    bypassed_wrappers=["sealed"],
     certificates=[
         Certificate(f"of --{flag}", -99, end)
         for flag in ("cert-file", "auto-tls", "trusted-ca-file")
@@ -88,6 +90,8 @@ def test_examples_reach_every_finding_and_every_step():
     sys.settrace(trace)
     try:
         list(findings())
+        members = [Member(1, "m1", each, each) for each in (TROUBLED, replace(OTHER, plugins={"storage.a": "1"}))]
+        list(rules.notes(Facts(0, members)))
     finally:
         sys.settrace(previous)
     nodes = ast.walk(ast.parse(inspect.getsource(rules)))

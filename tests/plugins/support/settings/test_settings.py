@@ -46,6 +46,7 @@ SAMPLES = {
     syntax.PLUGIN: "sample",
     syntax.PLUGINS: "one,two",
     syntax.ONE_OR_MORE_PLUGINS: "one,two",
+    syntax.TRANSPORTS: "one,two",
     syntax.URLS: "http://10.0.0.1:1,http://10.0.0.2:2",
     syntax.OPTIONS: "storage.lmdb.map_bytes=7",
     syntax.RETENTION: "2",
@@ -136,12 +137,12 @@ def test_no_setting_exists_in_one_form_only():
     assert set(trimaran.client.NodeSettings.__annotations__) == {*SETTINGS, *PYTHON_ONLY}
     node_fields = {field.name for field in fields(NodeConfig)}
     targets = {setting.target.name for setting in SETTINGS.values() if isinstance(setting.target, Field)}
-    # The first two are computed from several settings. `transports` holds objects, which only Python can give.
+    # The first two are computed from several settings.
     # The first four follow from how the node is opened,
     # and the `keeps_` fields from whether a setting is given.
     derived = {"is_embedded", "has_earlier_clients", "closed_second", "is_for_commands", "write_gate"}
     derived |= {"keeps_history", "keeps_alarm", "keeps_version"}
-    assert node_fields - targets == {"learner_policy", "plugin_options", "transports", *derived}
+    assert node_fields - targets == {"learner_policy", "plugin_options", *derived}
     assert PYTHON_ONLY - node_fields == {"config_file"}
 
 
@@ -161,7 +162,6 @@ def test_every_field_of_the_member_is_changed_by_one_setting():
                 names.append(name)
     assert {field: names for field, names in changed_by.items() if len(names) != 1} == {
         "election_ticks": ["heartbeat_interval", "election_timeout"],
-        "peer_schemes": [],  # those of the installed transports
         "is_embedded": [],
         "has_earlier_clients": [],
         "closed_second": [],
@@ -266,7 +266,8 @@ def test_embedded_node_follows_the_log_settings(tmp_path, caplog):
     trimaran.open_node_blocking(storage="memory", log_level="error").close()
     trimaran.open_node_blocking(storage="memory", log_outputs=tmp_path / "log", log_format="json").close()
     assert not caplog.records
-    assert json.loads((tmp_path / "log").read_text().splitlines()[0])["event"] == "bootstrapped"
+    events = [json.loads(line)["event"] for line in (tmp_path / "log").read_text().splitlines()]
+    assert events[:2] == ["plugins", "bootstrapped"]
 
 
 @pytest.mark.long

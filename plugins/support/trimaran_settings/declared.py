@@ -1,0 +1,102 @@
+"""Which options of plugins are secrets or paths: what their fields say, and otherwise what their names suggest."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Collection, Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, Final
+
+from trimaran.hooks.loader import KINDS, GivenName, PluginError, Plugins
+from trimaran.hooks.option_fields import FROM_FILE, OptionField, option_fields, reference_in
+from trimaran.hooks.option_types import converted
+from trimaran.node import NodeConfig
+from trimaran_settings.model import PLUGIN_KINDS
+from trimaran_settings.plugin_files import is_built_in, listed
+from trimaran_settings.plugin_options import is_path_option
+from trimaran_support.locations import expand_home
+from trimaran_support.secrets import HIDDEN, without_secrets
+
+_KINDS: Final = {kind.name: kind for kind in KINDS}
+
+
+class DeclaredOptions:
+    """It imports a plugin only when asked about it, and never a built-in one, whose names say enough."""
+
+    def __init__(self, config: NodeConfig) -> None:
+        self._config = config
+        self._tables: dict[str, Mapping[str, OptionField]] = {}
+
+    def field(self, table: str, option: str) -> OptionField | None:
+        if table not in self._tables:
+            self._tables[table] = option_fields(getattr(self._declaration(table), "options_type", None))
+        return self._tables[table].get(str(option).replace("-", "_"))
+
+    def _declaration(self, table: str) -> Any:
+        kind, _, name = table.partition(".")
+        values = (getattr(self._config, setting) for setting, each in PLUGIN_KINDS.items() if each == kind)
+        selected = (each for value in values for each in listed(value) if getattr(each, "name", each) == name)
+        if not isinstance(plugin := next(selected, name), str):
+            return plugin
+        with suppress(PluginError):  # opening the plugin reports it
+            return (
+                Plugins().load(_KINDS[kind], plugin)
+                if isinstance(plugin, GivenName) or not is_built_in(kind, name)
+                else None
+            )
+        return None
+
+    def is_secret(self, table: str, option: str) -> bool | None:
+        """None if the field does not say."""
+        return field.is_secret if (field := self.field(table, option)) else None
+
+    def is_path(self, table: str, option: str, value: Any) -> bool:
+        if not isinstance(value, str | Path) or value == "":
+            return False
+        field = self.field(table, option)
+        if field is None or field.is_path is None:
+            return is_path_option(option, value) and not (
+                field and field.is_secret and not os.path.exists(expand_home(value))
+            )
+        return field.is_path and value not in field.literals
+
+    def anchored(self, table: str, option: str, value: Any, anchor: Callable[[Any], str]) -> Any:
+        """Applies `anchor` to the paths in an option, both declared and guessed."""
+        field, reference = self.field(table, option), reference_in(value)
+        if field and (field.is_path or reference):
+            return anchored(field, value, anchor)
+        is_path = reference[0] == FROM_FILE if reference else self.is_path(table, option, value)
+        return each_path(value, [], anchor) if is_path else value
+
+    def shown(self, table: str, option: str, value: Any) -> Any:
+        """A reference is not a secret."""
+        if reference_in(value):
+            return value
+        is_secret = self.is_secret(table, option)
+        return HIDDEN if is_secret else without_secrets(option if is_secret is None else "", value)
+
+
+def anchored(field: OptionField, value: Any, anchor: Callable[[Any], str]) -> Any:
+    """Applies `anchor` to the paths that the field declares, and to the file of a secret."""
+    if field.takes_reference and (reference := reference_in(value)):
+        return dict.fromkeys(value, anchor(reference[1])) if reference[0] == FROM_FILE else value
+    if not field.is_path:
+        return value
+    with suppress(ValueError):  # opening the plugin reports it
+        if isinstance(value, str) and not isinstance(items := converted(field, value), str):
+            value = list(items) if isinstance(items, Collection) else value
+    return each_path(value, field.literals, anchor)
+
+
+def each_path(value: Any, literals: list[str], anchor: Callable[[Any], str]) -> Any:
+    """One path, or a list or a table of them."""
+
+    def path(each: Any) -> Any:
+        if isinstance(each, Path):
+            return Path(anchor(each))
+        return anchor(each) if isinstance(each, str) and each not in literals else each
+
+    if isinstance(value, Mapping):
+        return {name: path(each) for name, each in value.items()}
+    return type(value)(map(path, value)) if type(value) in (list, tuple) else path(value)
