@@ -105,20 +105,22 @@
 {{- end }}
 
 {{/*
-The variables of a job: those of the first member, whose name its options may contain.
-They would override the credentials in backup.envSecretName, so those are left out if it is set.
+The variables of a job: those of the first member, whose name its options may contain. Takes the root context, and a
+pattern for the names that are left out if backup.envSecretName is set, because they would override that Secret.
 */}}
 {{- define "trimaran.jobEnv" -}}
-{{- $pod := printf "%s-0" (include "trimaran.name" .) -}}
+{{- $root := first . }}
+{{- $secrets := last . }}
+{{- $pod := printf "%s-0" (include "trimaran.name" $root) -}}
 - {name: POD_NAME, value: {{ quote $pod }}}
-{{- range .Values.extraEnv }}
+{{- range $root.Values.extraEnv }}
 {{- if eq (dig "valueFrom" "fieldRef" "fieldPath" "" .) "metadata.name" }}
 - {name: {{ quote .name }}, value: {{ quote $pod }}}
-{{- else if not (and $.Values.backup.envSecretName (regexMatch "^(AWS_(ACCESS_KEY_ID|SECRET_ACCESS_KEY|SESSION_TOKEN)|ETCDCTL_(USER|PASSWORD))$" .name)) }}
+{{- else if not (and $root.Values.backup.envSecretName (regexMatch $secrets .name)) }}
 - {{ toJson . }}
 {{- end }}
 {{- end }}
-{{- if .Values.backup.caSecretName }}
+{{- if $root.Values.backup.caSecretName }}
 - {name: AWS_CA_BUNDLE, value: /etc/trimaran/s3-ca/ca.crt}
 {{- end }}
 {{- end }}

@@ -70,7 +70,7 @@ spec:
                 - secretRef: {name: {{ quote . }}}
               {{- end }}
               env:
-                {{- include "trimaran.jobEnv" . | nindent 16 }}
+                {{- include "trimaran.jobEnv" (list . "^(AWS|ETCDCTL)_") | nindent 16 }}
               resources: {{ toJson $backup.resources }}
               volumeMounts:
                 - {name: tmp, mountPath: /tmp}

@@ -67,7 +67,7 @@ spec:
             - secretRef: {name: {{ quote . }}}
           {{- end }}
           env:
-            {{- include "trimaran.jobEnv" . | nindent 12 }}
+            {{- include "trimaran.jobEnv" (list . "^AWS_(ACCESS_KEY_ID|SECRET_ACCESS_KEY|SESSION_TOKEN)$") | nindent 12 }}
           resources: {{ toJson .Values.resources }}
           volumeMounts:
             - {name: data, mountPath: /var/lib/trimaran}

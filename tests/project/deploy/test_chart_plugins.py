@@ -41,10 +41,11 @@ def test_job_gets_the_variables_of_the_first_member(values):
     ]
 
 
-def test_backup_keeps_its_own_credentials():
-    variables = [{"name": "AWS_ACCESS_KEY_ID", "value": "of-a-plugin"}, PASSWORD]
-    _, container = job({"backup": BACKUP["backup"] | {"envSecretName": "s3"}, "extraEnv": variables})
-    assert container["env"][1:] == [PASSWORD]
+def test_variables_do_not_override_the_secret_of_the_backup():
+    endpoint = {"name": "AWS_ENDPOINT_URL", "value": "https://s3.example"}
+    values = {"extraEnv": [{"name": "AWS_ACCESS_KEY_ID", "value": "of-a-plugin"}, endpoint, PASSWORD]}
+    assert job(values | {"backup": BACKUP["backup"] | {"envSecretName": "s3"}})[1]["env"][1:] == [PASSWORD]
+    assert job(values | RESTORE | {"backup": {"envSecretName": "s3"}})[1]["env"][1:] == [endpoint, PASSWORD]
 
 
 def test_backup_mounts_the_files_that_variables_may_name_but_no_claim():
