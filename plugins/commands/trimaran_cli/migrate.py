@@ -26,6 +26,7 @@ from trimaran_cli.ctl.session import connected, for_stored_values, run_trio
 from trimaran_cli.new_member import new_member_flags
 from trimaran_cli.settings import warn_of_unused_member_settings
 from trimaran_cli.values import Duration, UserPath
+from trimaran_settings.build import by_scheme
 
 if TYPE_CHECKING:
     from trimaran_cli.migration.copy import Copied
@@ -144,7 +145,7 @@ class MigrateCommand:
                 *("initial_advertise_peer_urls", "initial_cluster", "initial_cluster_token"),
             )
         }
-        settings["wrappers"] = flags["wrappers"]
+        settings |= {"wrappers": flags["wrappers"], "transports": by_scheme(flags["transports"])}
         async with self._connection as source, trio.open_nursery() as nursery:
             nursery.start_soon(_report_stages, self._progress)
             moved = await migrate(

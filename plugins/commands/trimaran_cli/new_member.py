@@ -6,7 +6,7 @@ import click
 
 from trimaran.node import DEFAULT_PEER_URL, DEFAULT_TOKEN
 from trimaran_cli.plugin_flags import PluginFlag
-from trimaran_cli.settings import F
+from trimaran_cli.settings import F, setting_flag
 from trimaran_cli.storage_flags import data_flags
 from trimaran_cli.values import PluginOption, Urls
 
@@ -32,7 +32,7 @@ _FLAGS = (
 
 
 def new_member_flags(command: F) -> F:
-    command = data_flags(command)
+    command = setting_flag("transports")(data_flags(command))
     for flag in reversed(_FLAGS):
         command = flag(command)
     return command

@@ -19,9 +19,10 @@ from trimaran_cli.ctl.gotext import quote
 from trimaran_cli.ctl.printer_keys import counted, printable
 from trimaran_cli.deployment.remedies import after_salvage
 from trimaran_cli.offline import OfflineCommand
-from trimaran_cli.settings import members_file, warn_of_unused_member_settings
+from trimaran_cli.settings import members_file, setting_flag, warn_of_unused_member_settings
 from trimaran_cli.storage_flags import data_flags
 from trimaran_cli.values import Parsed, Urls, UserFile, UserPath
+from trimaran_settings.build import by_scheme
 from trimaran_settings.model import SETTINGS
 from trimaran_settings.plugin_options import with_option_flags
 from trimaran_support.text import is_utf16, without_bom
@@ -54,6 +55,7 @@ _DIRECTORY: Final = UserPath(file_okay=False, path_type=Path)
     show_default="in TARGET",
     help="Directory for the new Raft log. It must not exist, or must be empty. SOURCE knows where its own log is.",
 )
+@setting_flag("transports")
 @data_flags
 @click.option(
     "--source-plugin-option",
@@ -120,6 +122,7 @@ def salvage(
 
 def _config(target: Path, flags: dict[str, Any]) -> NodeConfig:
     flags["plugin_options"] = flags["plugin_options"] or {}
+    flags["transports"] = by_scheme(flags["transports"])
     return NodeConfig(
         data_dir=target, listen_client_urls=(), listen_peer_urls=flags["initial_advertise_peer_urls"], **flags
     )

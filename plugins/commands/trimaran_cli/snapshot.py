@@ -26,6 +26,7 @@ from trimaran_cli.settings import warn_of_unused_member_settings
 from trimaran_cli.snapshot_save import key_file_flag, save
 from trimaran_cli.snapshot_source import SnapshotSource, local_file
 from trimaran_cli.values import TimeType, UserPath
+from trimaran_settings.build import by_scheme
 from trimaran_support.s3_url import S3Url
 from trimaran_tools.new_directory import check_target, mark_incomplete
 from trimaran_tools.ownership import keeping_owner
@@ -155,6 +156,7 @@ def restore(
                 storage=flags["storage"],
                 log_storage=flags["log_storage"],
                 wrappers=flags["wrappers"],
+                transports=by_scheme(flags["transports"]),
                 plugin_options=flags["plugin_options"] or {},
                 listen_client_urls=(),
                 # No listener is opened, but with several members this setting is required.

@@ -77,7 +77,7 @@ def test_a_plain_name_and_a_gateways_certificate_have_no_groups() -> None:
         ({"users": {"a": ""}}, "must be a table"),
         ({"users": {"a": 1}}, "must be a table"),
         ({"groups_from": ["CN"]}, "groups_from is"),
-        ({"groups_from": "OU"}, "groups_from is"),
+        ({"groups_from": "OU,CN"}, "groups_from is"),
         ({"strip_suffix": 1}, "strip_suffix must be text"),
     ],
 )

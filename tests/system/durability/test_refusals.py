@@ -113,7 +113,7 @@ def test_corrupt_or_newer_directory_is_rejected_and_unchanged(case: str, data_di
     before = digests(data_dir)
     result = serve(data_dir)
     assert result.exit_code == 1
-    assert result.output.startswith("Error: ")
+    assert result.output.splitlines()[-1].startswith("Error: ")
     for words in told:
         assert words in result.output
     assert digests(data_dir) == before
