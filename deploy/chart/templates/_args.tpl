@@ -106,7 +106,7 @@
 
 {{/*
 The variables of a job: those of the first member, whose name its options may contain. Takes the root context, and a
-pattern for the names that are left out if backup.envSecretName is set, because they would override that Secret.
+pattern for the names that are left out if `backup` has a Secret or an account, because they would override those.
 */}}
 {{- define "trimaran.jobEnv" -}}
 {{- $root := first . }}
@@ -116,7 +116,7 @@ pattern for the names that are left out if backup.envSecretName is set, because 
 {{- range $root.Values.extraEnv }}
 {{- if eq (dig "valueFrom" "fieldRef" "fieldPath" "" .) "metadata.name" }}
 - {name: {{ quote .name }}, value: {{ quote $pod }}}
-{{- else if not (and $root.Values.backup.envSecretName (regexMatch $secrets .name)) }}
+{{- else if not (and (or $root.Values.backup.envSecretName $root.Values.backup.serviceAccountName) (regexMatch $secrets .name)) }}
 - {{ toJson . }}
 {{- end }}
 {{- end }}

@@ -116,8 +116,8 @@ class Loader:
             raise PluginError(f"plugin {label} has failed in {kind.hook}(): {_summary(error)}") from error
         if not isinstance(declaration, kind.declaration):
             raise PluginError(
-                f"plugin {label} ({module!r}) must implement {kind.hook}() returning a "
-                f"{kind.declaration.__name__}, but returned {declaration!r}"
+                f"plugin {label} must implement {kind.hook}() with @hookimpl, and return its {kind.declaration.__name__}"
+                + ("" if declaration is None else f", but returned {declaration!r}")
             )
         _check_version(kind, label, declaration)
         return declaration

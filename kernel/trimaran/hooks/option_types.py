@@ -15,17 +15,20 @@ import math
 import os
 import re
 import typing
-from collections.abc import Collection, Iterable, Mapping, MutableSequence, MutableSet, Sequence, Set
+from collections import deque
+from collections.abc import Collection, Container, Iterable, Mapping, MutableSequence, MutableSet, Sequence, Set
 from contextlib import suppress
 from datetime import timedelta
 from functools import partial
 from itertools import repeat
 from pathlib import PurePath
 from types import NoneType, UnionType
-from typing import Annotated, Any, Final, Literal, NamedTuple
+from typing import Annotated, Any, Final, Literal, NamedTuple, NewType
 
 from trimaran.api.quantities import parse_duration, parse_integer
 from trimaran.hooks.option_fields import (
+    FROM_ENV,
+    FROM_FILE,
     OptionField,
     SecretUnavailableError,
     option_fields,
@@ -44,13 +47,13 @@ _NAMES: Final[Mapping[object, str]] = {
 }
 #: The class of the result for each declared collection. None: a list stays one.
 _COLLECTIONS: Final[Mapping[object, type | None]] = {
-    **{each: each for each in (list, tuple, set, frozenset)},
-    **dict.fromkeys((Sequence, Collection, Iterable)),
+    **{each: each for each in (list, tuple, set, frozenset, deque)},
+    **dict.fromkeys((Sequence, Collection, Container, Iterable)),
     MutableSequence: list,
     MutableSet: set,
     Set: frozenset,
 }
-_WORDS: Final = (str, int, float, PurePath)
+_WORDS: Final = (str, bytes, int, float, PurePath)
 #: Endings of options that are known not to be in seconds.
 _OTHER_UNITS: Final = ("_ns", "_us", "_ms", "_minutes", "_hours", "_days", "per_second", "per_s")
 _SWITCHES: Final = {
@@ -112,6 +115,8 @@ def _fitting(subject: _Subject, hint: Any, value: Any) -> Any:
     if not is_closed or (subject.is_item and not {bool, int, float}.intersection(kinds)):
         return value
     words = " or ".join([_NAMES[kind] for kind in kinds] + [repr(each) for each in exact])
+    if str in kinds and isinstance(value, Mapping) and not reference_in(value):
+        words += f", or have the single key {FROM_FILE} or {FROM_ENV}"
     # A wrong value for a text may be a password.
     raise subject._replace(is_secret=subject.is_secret or str in kinds).error(value, words)
 
@@ -143,7 +148,9 @@ def _collection(subject: _Subject, hint: Any, value: Any) -> Any:
         return value if table == value else table
     hints = [each for each in parts if each is not ...] or [Any]
     if isinstance(value, str) and any(_is_written_as_text(each) for part in hints for each in _allowed(part)):
-        value = _split(subject, value)
+        text, value = value, _split(subject, value)
+        if len(hints) not in (1, len(value)):
+            raise subject.error(text, f"a list of {len(hints)} items")
     if not isinstance(value, (list, tuple, Set)):
         return value
     items = list(map(fit, hints if len(hints) == len(value) else repeat(hints[0] if len(hints) == 1 else Any), value))
@@ -170,8 +177,10 @@ def _allowed(hint: Any) -> list[Any]:
     origin, parts = typing.get_origin(hint), typing.get_args(hint)
     if origin in (typing.Union, UnionType):
         return [each for part in parts if part is not NoneType for each in _allowed(part)]
-    if origin is Annotated:
+    if origin in (Annotated, Final):
         return _allowed(parts[0])
+    if isinstance(hint, NewType) and _kind(hint.__supertype__) in (Sequence, Mapping):
+        return _allowed(hint.__supertype__)
     if type(hint).__name__ == "TypeAliasType":  # from a `type` statement
         with suppress(NameError):
             return _allowed(hint.__value__)

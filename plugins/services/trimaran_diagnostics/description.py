@@ -12,6 +12,7 @@ from itertools import accumulate
 from typing import Any, Final
 from urllib.parse import urlsplit
 
+from trimaran.failures import StartupError
 from trimaran.hooks.activity import Activity
 from trimaran.hooks.loader import Plugins
 from trimaran.node import NodeConfig, encrypting_wrappers, has_plain_backup, plugin_inventory
@@ -78,12 +79,14 @@ class CounterHistory:
         return next(recent, None)
 
 
-def describe_plugins(config: NodeConfig) -> dict[str, Any]:
-    """Call this at the start, because the packages may be upgraded while the member runs."""
-    plugins = Plugins()
-    wrappers = [each.name for each in encrypting_wrappers(config, plugins)]
+def describe_plugins(config: NodeConfig) -> dict[str, Any] | None:
+    """Call this at the start, because the packages may be upgraded while the member runs. None if they are unknown."""
+    try:
+        versions, wrappers = plugin_inventory(config, plugins := Plugins()), encrypting_wrappers(config, plugins)
+    except StartupError:  # the node reports this itself, unless its program has given it a loader that knows more
+        return None
     backup = "plain" if has_plain_backup(config) else "encrypted" if "backup" in map(_name, config.tasks) else ""
-    return {"versions": plugin_inventory(config, plugins), "encrypting": wrappers, "backup": backup}
+    return {"versions": versions, "encrypting": [each.name for each in wrappers], "backup": backup}
 
 
 def describe(activity: Activity, history: CounterHistory | None = None) -> dict[str, Any]:

@@ -64,7 +64,9 @@ def node_config(
 
 def _with_homes_expanded(config: NodeConfig) -> NodeConfig:
     def expanded(table: str, name: str, value: Any) -> Any:
-        return DeclaredOptions(config).anchored(table, name, value, expand_home) if "~" in str(value) else value
+        if not (str(value).startswith("~") and DeclaredOptions(config).is_named_as_path(table, name, value)):
+            return value
+        return expand_home(value) if isinstance(value, str) else Path(expand_home(value))
 
     options = each_option(config.plugin_options, expanded)
     return config if options == config.plugin_options else replace(config, plugin_options=options)

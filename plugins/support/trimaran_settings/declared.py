@@ -2,30 +2,28 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
-from trimaran.hooks.loader import KINDS, GivenName, PluginError, Plugins
+from trimaran.hooks.loader import KINDS, PluginError, Plugins
 from trimaran.hooks.option_fields import FROM_FILE, OptionField, option_fields, reference_in
 from trimaran.hooks.option_types import converted
 from trimaran.node import NodeConfig
 from trimaran_settings.model import PLUGIN_KINDS
 from trimaran_settings.plugin_files import is_built_in, listed
 from trimaran_settings.plugin_options import is_path_option
-from trimaran_support.locations import expand_home
 from trimaran_support.secrets import HIDDEN, without_secrets
 
 _KINDS: Final = {kind.name: kind for kind in KINDS}
 
 
 class DeclaredOptions:
-    """It imports a plugin only when asked about it, and never a built-in one, whose names say enough."""
+    """It imports a plugin only when asked about it. To save time, it skips built-in ones, whose secrets are all guessed."""
 
-    def __init__(self, config: NodeConfig) -> None:
-        self._config = config
+    def __init__(self, config: NodeConfig, *, skips_built_in: bool = True) -> None:
+        self._config, self._skips_built_in = config, skips_built_in
         self._tables: dict[str, Mapping[str, OptionField]] = {}
 
     def field(self, table: str, option: str) -> OptionField | None:
@@ -39,34 +37,26 @@ class DeclaredOptions:
         selected = (each for value in values for each in listed(value) if getattr(each, "name", each) == name)
         if not isinstance(plugin := next(selected, name), str):
             return plugin
+        if self._skips_built_in and is_built_in(kind, name):
+            return None
         with suppress(PluginError):  # opening the plugin reports it
-            return (
-                Plugins().load(_KINDS[kind], plugin)
-                if isinstance(plugin, GivenName) or not is_built_in(kind, name)
-                else None
-            )
+            return Plugins().load(_KINDS[kind], plugin)
         return None
 
     def is_secret(self, table: str, option: str) -> bool | None:
         """None if the field does not say."""
         return field.is_secret if (field := self.field(table, option)) else None
 
-    def is_path(self, table: str, option: str, value: Any) -> bool:
-        if not isinstance(value, str | Path) or value == "":
-            return False
-        field = self.field(table, option)
-        if field is None or field.is_path is None:
-            return is_path_option(option, value) and not (
-                field and field.is_secret and not os.path.exists(expand_home(value))
-            )
-        return field.is_path and value not in field.literals
+    def is_named_as_path(self, table: str, option: str, value: Any) -> bool:
+        """Whether its name suggests a path, and its field does not deny that."""
+        return is_path_option(option, value) and getattr(self.field(table, option), "is_path", None) is not False
 
     def anchored(self, table: str, option: str, value: Any, anchor: Callable[[Any], str]) -> Any:
         """Applies `anchor` to the paths in an option, both declared and guessed."""
         field, reference = self.field(table, option), reference_in(value)
         if field and (field.is_path or reference):
             return anchored(field, value, anchor)
-        is_path = reference[0] == FROM_FILE if reference else self.is_path(table, option, value)
+        is_path = reference[0] == FROM_FILE if reference else self.is_named_as_path(table, option, value)
         return each_path(value, [], anchor) if is_path else value
 
     def shown(self, table: str, option: str, value: Any) -> Any:

@@ -53,7 +53,7 @@ def doubts(
     for name, value in _plugin_options(values, file, keywords):
         table, _, option = name.rpartition(".")
         is_own = name.count(".") == 2  # otherwise it is in a nested table
-        is_path = partial(DeclaredOptions(config).is_path, table) if is_own else is_path_option
+        is_path = partial(DeclaredOptions(config).is_named_as_path, table) if is_own else is_path_option
         if has_variable(str(value)) and (name.endswith("url") or is_path(option, value)):
             yield f"{name} {_LITERAL}"
 

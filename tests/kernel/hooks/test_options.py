@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence, Set
+from collections import deque
+from collections.abc import Collection, Container, Mapping, Sequence, Set
 from dataclasses import dataclass, field, make_dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any, Literal, NewType
+from typing import TYPE_CHECKING, Annotated, Any, Final, Literal, NewType
 
 import pytest
 
@@ -67,6 +68,10 @@ def option(hint, value, **declared):
         (list[dict[str, float]], [{"a": ".5"}], [{"a": 0.5}]),
         (list[Rule], [{"prefix": "a"}], [{"prefix": "a"}]),
         (list[Rule], "a,b", "a,b"),
+        (Container[str], "a,b", ["a", "b"]),
+        (deque[str], "a,b", deque("ab")),
+        (Final[list[str]], "a,b", ["a", "b"]),
+        (NewType("Users", list[str]), "a,b", ["a", "b"]),
         (Path, "a,b", "a,b"),
         (Any, "a,b", "a,b"),
     ],
@@ -83,6 +88,7 @@ def test_value_is_converted_to_its_type(hint, given, expected):
         (dict[str, bool], {"a": "maybe"}, "it must be true or false"),
         (list[str], "[alice,bob]", "without brackets"),
         (list[str], " , ", "at least one item"),
+        (tuple[int, int], "1,2,3", "a list of 2 items"),
         (list[str], 5, "it must be a list"),
     ],
 )
@@ -115,6 +121,12 @@ def test_secret_comes_from_a_file(content, tmp_path):
     assert option(str, {"from_file": tmp_path / "secret"}) == "p\xe4 ss"
 
 
+@pytest.mark.parametrize("hint", [bytes, Any, "Decimal"])
+def test_reference_is_followed_for_a_type_that_may_be_text(hint, monkeypatch):
+    monkeypatch.setenv("PIN", "4711")
+    assert option(hint, {"from_env": "PIN"}) == "4711"
+
+
 def test_secret_from_a_variable_is_converted_but_never_quoted(monkeypatch):
     monkeypatch.setenv("PIN", "4711")
     assert option(int, {"from-env": "PIN"}, repr=False) == 4711
@@ -141,6 +153,6 @@ def test_unusable_secret_is_refused(reference, error, tmp_path, monkeypatch):
         option(str | None, reference)
 
 
-@pytest.mark.parametrize("hint", [dict[str, str], Any, str | Mapping[str, Any], Rule])
+@pytest.mark.parametrize("hint", [dict[str, str], str | Mapping[str, Any], Rule])
 def test_field_that_has_always_accepted_a_table_gets_it_unchanged(hint):
     assert option(hint, {"from_env": "HOME"}) == {"from_env": "HOME"}

@@ -36,6 +36,7 @@ def test_members_folder_has_its_plugins_and_only_a_reference_to_the_secret():
         *("--plugin-option", f"auth.badge.seed.from_file={write('seed', 'Zq81x')}"),
         *("--plugin-option", "authorizer.staff.search_path=ou=people", "--plugin-option", "authorizer.staff.rules=a,b"),
     )
+    assert f"Provide {os.path.abspath('seed')} on each machine" in output
     assert "The policy is consulted after staff" in output
     assert b"Zq81x" not in b"".join(files(Path("prod")).values())
     assert written()["plugins"] == {
@@ -58,7 +59,16 @@ def test_listed_policy_keeps_its_place():
 def test_secret_may_be_missing_only_if_the_members_are_elsewhere():
     flags = ["--authorization", write("staff.py", STAFF), "--plugin-option", "authorizer.staff.bindpw.from_env=NOT_SET"]
     assert "NOT_SET is not set" in cli("cluster", "init", "prod", "--port", "21987", *flags, code=1)
-    assert "cannot be checked from this machine" in init(*flags)
+    assert "'tyop'" in init(*flags, "--admission", "tyop", code=1)
+    assert "no option bogus" in init(*flags, "--plugin-option", "auth.argon2.bogus=1", code=1)
+    assert "cannot be opened on this machine" in init(*flags)
+
+
+def test_options_after_a_token_plugin_keep_their_spaces_and_get_absolute_paths():
+    write("the key", "k" * 64)
+    init("--auth-token", "jwt,priv-key=the key,sign-method=HS256,audience=My Company")
+    options = {"priv-key": os.path.abspath("the key"), "sign-method": "HS256", "audience": "My Company"}
+    assert (written()["auth-token"], written()["plugins"]["auth"]["jwt"]) == ("jwt", options)
 
 
 def test_option_of_the_shared_log_may_be_a_reference():
@@ -90,10 +100,11 @@ def test_source_gets_its_own_options(place):
     options = {"storage.remote": {"password": "right", "place": place}}
     with open_node_blocking(data_dir="data", storage=write("remote.py", REMOTE), plugin_options=options) as node:
         node.put("k", b"v")
-    assert "no storage plugin is called 'remote'" in init("--from", "data", code=1)
+    assert "run this while the store is open" in init("--from", "data", code=1)
     flags = ["--from", "data", "--storage", "remote.py", "--plugin-option", "storage.remote.password=right"]
     if place:
         flags += ["--plugin-option", "storage.remote.place=server-{name}"]
+        assert "--source-plugin-option" in init(*flags, code=1)
         flags += ["--source-plugin-option", "storage.remote.place=server"]
     assert "Copied revision 2 " in init(*flags)
     assert Path("server-m2/state.db").exists() == bool(place)

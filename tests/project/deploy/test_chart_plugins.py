@@ -45,6 +45,7 @@ def test_variables_do_not_override_the_secret_of_the_backup():
     endpoint = {"name": "AWS_ENDPOINT_URL", "value": "https://s3.example"}
     values = {"extraEnv": [{"name": "AWS_ACCESS_KEY_ID", "value": "of-a-plugin"}, endpoint, PASSWORD]}
     assert job(values | {"backup": BACKUP["backup"] | {"envSecretName": "s3"}})[1]["env"][1:] == [PASSWORD]
+    assert job(values | {"backup": BACKUP["backup"] | {"serviceAccountName": "s3"}})[1]["env"][1:] == [PASSWORD]
     assert job(values | RESTORE | {"backup": {"envSecretName": "s3"}})[1]["env"][1:] == [endpoint, PASSWORD]
 
 

@@ -30,6 +30,7 @@ REFUSALS: Final[dict[Refusal, tuple[type[Exception], str]]] = {
     Refusal.LOG_WITHOUT_STATE: (
         StorageForeignError,
         "the log has entries, but the state store is empty: data is missing, or they belong to different members. "
+        "If the storage options point to the wrong location, correct them. "
         "If the log is this member's own, create an empty file `repairing` in the data directory to fetch the state "
         "from another member. Otherwise replace the member, or if it is alone, restore a backup or run `trimaran salvage` "
         "(docs/disaster-recovery.md)",

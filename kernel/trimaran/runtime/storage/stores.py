@@ -51,7 +51,7 @@ def leftover_data(directory: Path | str, backend: str) -> str:
     """For a new directory whose store is not empty, because its backend does not use the directory's ID."""
     return (
         f"{directory} is new, but the storage backend {backend!r} has leftover data outside that directory. Nothing was "
-        f"overwritten. Choose another location with --plugin-option storage.{backend}.OPTION=VALUE, or remove that data "
+        f"overwritten. Choose another location in the options of storage.{backend}, or remove that data "
         "if nothing needs it (docs/disaster-recovery.md#state-on-a-server)"
     )
 

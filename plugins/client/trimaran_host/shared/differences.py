@@ -12,7 +12,16 @@ from typing import Final, NamedTuple
 from trimaran_client.log_relay import LOG
 from trimaran_host.shared.decision import Facts, Store
 from trimaran_host.shared.plan import Plan
-from trimaran_host.shared.terms import LOG_SETTINGS, PLUGIN, PLUGIN_CODE, Standing, StoreConflictError, Terms, Waived
+from trimaran_host.shared.terms import (
+    LOG_SETTINGS,
+    PLUGIN,
+    PLUGIN_CODE,
+    Standing,
+    StoreConflictError,
+    Terms,
+    Waived,
+    hash_of,
+)
 from trimaran_settings.backup_mark import is_unrelated_to_backup
 from trimaran_settings.protections import BACKUP, BACKUP_KEY, forget_command
 
@@ -52,7 +61,8 @@ def differences(own: Terms, running: Terms, named: Collection[str] = (), waived:
         is_repeated = name.startswith(PLUGIN) and any(
             each.startswith(("the default", "<hash")) for each in (there, here)
         )
-        if there != here and not is_repeated:
+        # Release 0.6 states the path in an option that is declared as a secret.
+        if here not in (there, hash_of(repr(there))) and not is_repeated:
             is_unsafe = bool(_UNSAFE.fullmatch(name)) or (name == "tasks.backup.key_file" and needs_same_key)
             found.append(Difference(name, there, here, is_unsafe and not _are_copies(there, here)))
     return found

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import copyreg
-import hashlib
 import io
 import os
 import pickle
@@ -19,13 +18,12 @@ from typing import Any, Final
 from trimaran.hooks.frontend import SECRET_SETTINGS
 from trimaran.hooks.loader import PluginError, Plugins
 from trimaran.node import ConfigError, NodeConfig, selected_plugins
-from trimaran_host.shared.terms import PLUGIN
+from trimaran_host.shared.terms import PLUGIN, hash_of
 from trimaran_settings import syntax
 from trimaran_settings.build import complete
 from trimaran_settings.declared import DeclaredOptions
 from trimaran_settings.model import BACKUP, SETTINGS
 from trimaran_settings.plugin_files import given_plugins
-from trimaran_settings.plugin_options import is_path_option
 from trimaran_settings.protections import named
 from trimaran_settings.targets import Option
 
@@ -53,9 +51,11 @@ def comparable(given: Mapping[str, Any], config: NodeConfig) -> dict[str, str]:
     for table, options in config.plugin_options.items():
         for name, value in options.items():
             # A path that only its field declares stays hashed, because hosts of release 0.6 compare it that way.
-            is_path = is_path_option(name, value) and declared.is_path(table, name, value)
+            is_path = declared.is_named_as_path(table, name, value)
             is_path |= (table, name) == (BACKUP, "url") and isinstance(value, str | Path) and "://" not in str(value)
             text = os.path.abspath(os.path.expanduser(value)) if is_path else _hashed(value)
+            if is_path and declared.is_secret(table, name):
+                text = hash_of(repr(text))
             if (table, name) == (BACKUP, "restore"):  # differences.py reads it
                 text = str(value).lower()
             found[f"{table}.{name.replace('-', '_')}"] = text
@@ -74,7 +74,7 @@ def _setting_text(name: str, value: Any) -> str:
 
 
 def _hashed(value: Any) -> str:
-    return f"<hash {hashlib.sha256(os.fsencode(_text(value))).hexdigest()[:12]}>"
+    return hash_of(_text(value))
 
 
 def _text(value: Any, within: tuple[int, ...] = ()) -> str:
@@ -125,8 +125,8 @@ def pickled(value: Any) -> tuple[bytes, str]:
         pickler.dump(value)
     except Exception as error:  # an object's own `__reduce__` may raise anything
         raise ConfigError(
-            f"a setting cannot be passed to the store's host process ({error}): put the plugin in a file of its "
-            "own and pass its path or module, or use open_node_blocking, which runs the node in this process"
+            f"a setting cannot be passed to the store's host process ({error}): put the plugin in a module of its own, "
+            "and pass that or its path; or use open_node_blocking, which runs the node in this process"
         ) from error
     return file.getvalue(), _code_hash(pickler.modules)
 

@@ -23,6 +23,11 @@ _ENTRIES: Final = {AUDIT_LOG: "observer.audit.file", BACKUP: "tasks.backup.url",
 Waived = Collection[tuple[str, str]]
 
 
+def hash_of(text: str) -> str:
+    """The entry for a value that may be secret."""
+    return f"<hash {hashlib.sha256(text.encode(errors='surrogateescape')).hexdigest()[:12]}>"
+
+
 class StoreConflictError(StartupError):
     """Other processes have the store open with other storage, encryption or access control."""
 

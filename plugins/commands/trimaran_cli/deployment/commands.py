@@ -8,12 +8,13 @@ import socket
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from itertools import takewhile
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 import click
 import trio
 
 from trimaran.failures import StartupError, failures_of
+from trimaran.hooks.option_fields import reference_in
 from trimaran.hooks.order import AwayError, SharedLogError
 from trimaran.node import NodeConfig
 from trimaran_cli.ctl.printer_keys import counted
@@ -35,6 +36,7 @@ from trimaran_support.locations import expand_home
 from trimaran_tools.snapshot_file import RestoreError
 
 Options = Sequence[tuple[str, Any]]
+_SOURCE_ADVICE: Final = "\nIf the source needs other options than the members, pass them with --source-plugin-option."
 
 
 def backup_location(text: str) -> str:
@@ -168,7 +170,9 @@ def init(
         else:
             write_files(directory, files)
     except (OSError, ValueError, StartupError, AwayError, RestoreError, SharedLogError) as error:
-        raise click.ClickException(f"cannot create the cluster in {directory}: {error}") from error
+        has_own_place = origin and origin.is_dir() and any(name.startswith("storage.") for name, _ in plugin_option)
+        advice = _SOURCE_ADVICE if has_own_place and not source_plugin_option else ""
+        raise click.ClickException(f"cannot create the cluster in {directory}: {error}{advice}") from error
     click.echo(
         f"Created {counted(len(members), 'member')} in {directory}, with TLS, access control and continuous backup."
     )
@@ -183,6 +187,9 @@ def init(
     if chosen.transport and chosen.transport.name == "tcp":
         click.echo("Warning: anyone who can reach a peer port has full access, because tcp has no authentication.")
     if hosts:
+        for value in (value for table in chosen.plugin_options.values() for value in table.values()):
+            if reference := reference_in(value):
+                click.echo(f"Provide {reference[1]} on each machine: the secret is not copied.")
         click.echo("\n".join(_steps_for_hosts(directory, members, backup_url)))
     else:
         click.echo(f"Next: trimaran cluster run {shell_word(directory)}")

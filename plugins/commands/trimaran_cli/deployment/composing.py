@@ -13,20 +13,21 @@ from typing import Any, Final
 import click
 import trio
 
-from trimaran.hooks.loader import GivenName, PluginError, Plugins, make_options
+from trimaran.hooks.loader import KINDS, GivenName, PluginError, Plugins, make_options
 from trimaran.hooks.log import QuietLog
 from trimaran.hooks.option_fields import SecretUnavailableError
 from trimaran.hooks.order import AwayError
 from trimaran.hooks.transport import UNIX, TransportError, TransportOptions, TransportPlugin
-from trimaran.node import ConfigError, NodeConfig, check_plugins, encrypting_wrappers
+from trimaran.node import ConfigError, NodeConfig, check_plugins, encrypting_wrappers, selected_plugins
 from trimaran_cli.deployment.directory import read_text, write_files
 from trimaran_cli.deployment.existing import MemberFolder
 from trimaran_cli.deployment.plan import LOOPBACK, Composition, Member
 from trimaran_settings.config_file import CONFIG_DIR
 from trimaran_settings.declared import DeclaredOptions
 from trimaran_settings.plugin_files import given_plugins
-from trimaran_settings.plugin_options import PluginOptions, each_option
+from trimaran_settings.plugin_options import OPTION_KINDS, PluginOptions, each_option, merged
 from trimaran_settings.selection import check_options
+from trimaran_settings.syntax import parse_option
 from trimaran_support.locations import expand_home
 from trimaran_support.temporary import temporary_folder
 from trimaran_tools.fill_log import open_new_log
@@ -39,6 +40,9 @@ _NEEDED: Final = {"authorization": "policy", "auth_callers": "certificate"}
 def compose(backup_url: str, transport: str | None, options: PluginOptions, selected: Mapping[str, Any]) -> Composition:
     """`selected` has the parsed settings that select plugins, by keyword."""
     plugins, selected = Plugins(), {name: value for name, value in selected.items() if value}
+    if "," in selected.get("auth_token", ""):  # in the table, its paths can be made absolute
+        selected["auth_token"], *inline = selected["auth_token"].split(",")
+        options = merged(options, f"auth.{selected['auth_token']}", dict(map(parse_option, inline)))
     for name, needed in _NEEDED.items():
         if name in selected and needed not in selected[name]:
             selected[name] = (*selected[name], needed)
@@ -59,7 +63,7 @@ def compose(backup_url: str, transport: str | None, options: PluginOptions, sele
         backup_url,
         plugins.transport(transport or "tls") if order.open_consensus else None,
         {name.replace("_", "-"): _written(value) for name, value in selected.items()} | settings,
-        each_option(options, partial(DeclaredOptions(config).anchored, anchor=_anchored)),
+        each_option(options, partial(DeclaredOptions(config, skips_built_in=False).anchored, anchor=_anchored)),
         _plugin_files(config),
         bool(encrypting_wrappers(config, plugins)) and "encrypted" not in config.wrappers,
     )
@@ -95,14 +99,33 @@ def check_files(files: Mapping[Path, str], member: Member, *, is_remote: bool) -
         tried = MemberFolder(folder / member.folder)
         try:
             _check(tried, is_remote=is_remote)
-        except (AwayError, PluginError) as error:
-            # A database or a secret may be available only on the members' machines.
-            if not (
-                is_remote and (isinstance(error, AwayError) or isinstance(error.__cause__, SecretUnavailableError))
-            ):
+        except AwayError as error:
+            if not is_remote:
                 raise
-            subject = tried.config.order if isinstance(error, AwayError) else "the plugins"
-            click.echo(f"Warning: {subject} cannot be checked from this machine: {error}", err=True)
+            click.echo(f"Warning: {tried.config.order} cannot be checked from this machine: {error}", err=True)
+        except PluginError as error:
+            if not (is_remote and _lacks_secret(error)):
+                raise
+            _check_without_secrets(tried.loaded_config)
+            click.echo(f"Warning: the plugins cannot be opened on this machine: {error}", err=True)
+
+
+def _lacks_secret(error: PluginError) -> bool:
+    return isinstance(error.__cause__, SecretUnavailableError)
+
+
+def _check_without_secrets(config: NodeConfig) -> None:
+    """Load each plugin and check its options, without opening it."""
+    plugins = Plugins()
+    for kind in (each for each in KINDS if each.name in OPTION_KINDS):
+        for each in filter(None, selected_plugins(config, plugins, kind.name)):
+            options = config.plugin_options.get(f"{kind.name}.{getattr(each, 'name', each)}", {})
+            try:
+                if options or kind.name != "transport":  # all installed ones count as selected
+                    make_options(plugins.load(kind, each) if isinstance(each, str) else each, options)
+            except PluginError as error:
+                if not _lacks_secret(error):
+                    raise
 
 
 def _check(tried: MemberFolder, *, is_remote: bool) -> None:

@@ -20,6 +20,7 @@ from trimaran_cli.deployment.changes import scp_target, unused_name
 from trimaran_cli.deployment.directory import shell_word
 from trimaran_cli.deployment.existing import MemberFolder, read_toml
 from trimaran_cli.deployment.plan import CONFIG_FILE, PROFILE, REMOVED_FOLDER, RESTORED_FOLDER
+from trimaran_settings.plugin_files import loader_for
 
 _ELSEWHERE: Final = ", in the directory that `cluster init` created"
 #: There is no advice for a member whose configuration is invalid.
@@ -32,6 +33,7 @@ def after_failed_start(folder: Path) -> Iterator[str]:
         member = MemberFolder(folder)
         if member.marks:
             return
+        loader_for(member.loaded_config)  # raises if a plugin's file is the cause
         directory, where = _directory_of(member)
         if len(names := list(read_toml(member.file).get("members", ()))) > 1:
             host = ["--host", member.host] if where else []

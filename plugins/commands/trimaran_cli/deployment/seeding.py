@@ -18,6 +18,7 @@ import trio
 
 from trimaran.api.errors import ApiError
 from trimaran.disk.datadir import LOCK, is_used, read_format
+from trimaran.hooks.loader import PluginError
 from trimaran.node import NodeConfig
 from trimaran_cli.deployment.changes import write_all
 from trimaran_cli.deployment.directory import INCOMPLETE, writing_files
@@ -84,9 +85,22 @@ class Source:
                 click.echo(f"Warning: {self.path} is open. Its writes from now on are not copied.", err=True)
                 yield partial(run_restore, folder / "snapshot.db", keys=keys, bump_revision=bump_revision)
         else:
+            self._require_plugins()
             with read_closed_store(self.path, self._options, self._plugins) as read:
                 state = StateSource(str(self.path), lambda _scratch: nullcontext(read))
                 yield lambda config: trio.run(restore_state, state, config, bump_revision)
+
+    def _require_plugins(self) -> None:
+        stored = read_format(self.path)
+        try:
+            for name in filter(None, map(stored.get, ("state", "log"))):
+                self._plugins.storage(name)
+            for name in self.wrappers:
+                self._plugins.wrapper(name)
+        except PluginError as error:
+            raise RestoreError(
+                f"{error}. If the cluster does not use that file, run this while the store is open, or use a snapshot"
+            ) from error
 
     async def _save(self, file: Path, keys: Keyring | None) -> None:
         encoder = None if keys is None else StreamEncoder(keys.active())

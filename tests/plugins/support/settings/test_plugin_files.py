@@ -14,8 +14,10 @@ from tests.plugins.commands.composed import cli, files
 from tests.plugins.support.settings import sources
 from tests.plugins.support.settings.sources import NONEMPTY, REMOTE, STAFF, TOKENS, install, write
 from trimaran import ConfigError, PluginError, errors, open_node_blocking
+from trimaran.hooks.loader import Plugins
 from trimaran_etcd.gateway.site import command_line
 from trimaran_host.closed_store import guest_settings
+from trimaran_host.shared.differences import differences
 from trimaran_host.shared.plan import make_plan
 from trimaran_host.shared.run_directory import RunDirectory
 
@@ -97,6 +99,25 @@ def test_missing_or_ambiguous_plugin_is_refused(admission, error):
         write(f"{file}.py", NONEMPTY.replace('"nonempty"', repr(name)))
     with pytest.raises(PluginError, match=error):
         open_node_blocking(storage="memory", admission=admission)
+
+
+def test_programs_own_loader_supplies_a_backend():
+    class Own(Plugins):
+        def storage(self, plugin):
+            return super().storage("memory" if plugin == "own" else plugin)
+
+    open_node_blocking(storage="own", plugins=Own()).close()
+
+
+def test_secret_with_the_name_of_a_path_is_hashed_but_matches_a_host_of_release_0_6():
+    plugin = write("staff.py", STAFF.replace("bindpw", "hook_path"))
+    terms = make_plan(
+        "data", {"authorization": plugin, "plugin_options": {"authorizer.staff": {"hook_path": "/Zq81x"}}}
+    ).terms
+    assert "Zq81x" not in str(terms)
+    for path, is_different in (("/Zq81x", False), ("/other", True)):
+        older = terms._replace(settings={**terms.settings, "authorizer.staff.hook_path": path})
+        assert bool(differences(terms, older)) == is_different
 
 
 def test_declared_name_identifies_a_backend_that_has_moved():
