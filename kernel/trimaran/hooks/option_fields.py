@@ -36,10 +36,10 @@ class OptionField(NamedTuple):
 
     @property
     def takes_reference(self) -> bool:
-        """A secret does, and anything that may be text, except a path. A field that accepts a table gets it as it is."""
+        """A secret does, and any text that is not a path. A field that accepts a table gets it as it is."""
         parts = parts_of(self.hint)
         is_table = any(isinstance(each, type) and issubclass(each, Mapping) for each in parts)
-        is_text = any(each in parts for each in (str, bytes, object, Any))
+        is_text = str in parts or bytes in parts
         return not is_table and bool(self.is_secret or (is_text and not self.is_path))
 
     @property

@@ -122,9 +122,9 @@ def test_secret_comes_from_a_file(content, tmp_path):
 
 
 @pytest.mark.parametrize("hint", [bytes, Any, "Decimal"])
-def test_reference_is_followed_for_a_type_that_may_be_text(hint, monkeypatch):
+def test_reference_is_followed_for_text_and_for_a_declared_secret(hint, monkeypatch):
     monkeypatch.setenv("PIN", "4711")
-    assert option(hint, {"from_env": "PIN"}) == "4711"
+    assert option(hint, {"from_env": "PIN"}, repr=hint is bytes) == "4711"
 
 
 def test_secret_from_a_variable_is_converted_but_never_quoted(monkeypatch):
@@ -153,6 +153,6 @@ def test_unusable_secret_is_refused(reference, error, tmp_path, monkeypatch):
         option(str | None, reference)
 
 
-@pytest.mark.parametrize("hint", [dict[str, str], str | Mapping[str, Any], Rule])
+@pytest.mark.parametrize("hint", [dict[str, str], Any, "Decimal", str | Mapping[str, Any], Rule])
 def test_field_that_has_always_accepted_a_table_gets_it_unchanged(hint):
     assert option(hint, {"from_env": "HOME"}) == {"from_env": "HOME"}

@@ -67,7 +67,7 @@ def test_secret_may_be_missing_only_if_the_members_are_elsewhere():
 def test_options_after_a_token_plugin_keep_their_spaces_and_get_absolute_paths():
     write("the key", "k" * 64)
     init("--auth-token", "jwt,priv-key=the key,sign-method=HS256,audience=My Company")
-    options = {"priv-key": os.path.abspath("the key"), "sign-method": "HS256", "audience": "My Company"}
+    options = {"priv_key": os.path.abspath("the key"), "sign_method": "HS256", "audience": "My Company"}
     assert (written()["auth-token"], written()["plugins"]["auth"]["jwt"]) == ("jwt", options)
 
 

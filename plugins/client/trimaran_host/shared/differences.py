@@ -61,8 +61,9 @@ def differences(own: Terms, running: Terms, named: Collection[str] = (), waived:
         is_repeated = name.startswith(PLUGIN) and any(
             each.startswith(("the default", "<hash")) for each in (there, here)
         )
-        # Release 0.6 states the path in an option that is declared as a secret.
-        if here not in (there, hash_of(repr(there))) and not is_repeated:
+        # The path in a secret option is hashed until its file exists, but never by release 0.6.
+        is_same = here in (there, hash_of(repr(there))) or there == hash_of(repr(here))
+        if not (is_same or is_repeated):
             is_unsafe = bool(_UNSAFE.fullmatch(name)) or (name == "tasks.backup.key_file" and needs_same_key)
             found.append(Difference(name, there, here, is_unsafe and not _are_copies(there, here)))
     return found

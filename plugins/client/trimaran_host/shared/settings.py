@@ -54,7 +54,7 @@ def comparable(given: Mapping[str, Any], config: NodeConfig) -> dict[str, str]:
             is_path = declared.is_named_as_path(table, name, value)
             is_path |= (table, name) == (BACKUP, "url") and isinstance(value, str | Path) and "://" not in str(value)
             text = os.path.abspath(os.path.expanduser(value)) if is_path else _hashed(value)
-            if is_path and declared.is_secret(table, name):
+            if is_path and declared.is_secret(table, name) and not os.path.exists(text):  # it may not be a path
                 text = hash_of(repr(text))
             if (table, name) == (BACKUP, "restore"):  # differences.py reads it
                 text = str(value).lower()

@@ -42,7 +42,10 @@ def compose(backup_url: str, transport: str | None, options: PluginOptions, sele
     plugins, selected = Plugins(), {name: value for name, value in selected.items() if value}
     if "," in selected.get("auth_token", ""):  # in the table, its paths can be made absolute
         selected["auth_token"], *inline = selected["auth_token"].split(",")
-        options = merged(options, f"auth.{selected['auth_token']}", dict(map(parse_option, inline)))
+        if not all("=" in each for each in inline):
+            raise ConfigError("--auth-token has an option without a value: write name,option=value,option=value")
+        table = {name.replace("-", "_"): value for name, value in map(parse_option, inline)}
+        options = merged(options, f"auth.{selected['auth_token']}", table)
     for name, needed in _NEEDED.items():
         if name in selected and needed not in selected[name]:
             selected[name] = (*selected[name], needed)

@@ -117,7 +117,10 @@ def test_secret_with_the_name_of_a_path_is_hashed_but_matches_a_host_of_release_
     assert "Zq81x" not in str(terms)
     for path, is_different in (("/Zq81x", False), ("/other", True)):
         older = terms._replace(settings={**terms.settings, "authorizer.staff.hook_path": path})
-        assert bool(differences(terms, older)) == is_different
+        assert bool(differences(terms, older)) == bool(differences(older, terms)) == is_different
+    options = {"authorizer.staff": {"hook_path": os.path.abspath(plugin)}}
+    terms = make_plan("data", {"authorization": plugin, "plugin_options": options}).terms
+    assert terms.settings["authorizer.staff.hook_path"] == os.path.abspath(plugin)
 
 
 def test_declared_name_identifies_a_backend_that_has_moved():
