@@ -82,6 +82,7 @@ from trimaran.api.errors import WritesPaused as WritesPaused
 from trimaran.api.errors import WrongDowngradeVersionFormat as WrongDowngradeVersionFormat
 from trimaran_client.leasing import LeaseLost as LeaseLost
 from trimaran_client.remote.failures import ConnectionLost as ConnectionLost
+from trimaran_client.remote.failures import MixedClusters as MixedClusters
 from trimaran_client.remote.failures import NotSent as NotSent
 from trimaran_client.undo.times import HistoryCompacted as HistoryCompacted
 from trimaran_client.undo.times import TimesUnavailable as TimesUnavailable

@@ -217,6 +217,119 @@ async def test_response_from_the_cache_of_a_proxy_is_not_a_restore(trimaran_url,
         assert client.backend.generation == 0
 
 
+@pytest.fixture
+def two_clusters(server, tmp_path):
+    with (
+        servers.running(server(tmp_path / "one")) as one,
+        servers.running(server(tmp_path / "two", "--initial-cluster-token", "two")) as two,
+    ):
+        yield one, two
+
+
+@pytest.mark.long
+def test_endpoints_of_two_clusters_are_refused_until_one_is_removed(two_clusters):
+    one, two = two_clusters
+    with trimaran.connect_blocking(one.url, probe_interval_s=600) as client, client.watch("flag") as watch:
+        client.put("k", b"")
+        client.set_endpoints([one.url, two.url])
+        ids = [client.maintenance.status(endpoint=each.url).cluster_id for each in two_clusters]
+        with pytest.raises(errors.MixedClusters) as sent:  # noqa: PT012 - either call may go to the second cluster
+            client.put("k", b"")
+            client.put("k", b"")
+        assert not sent.value.retry_safe
+        for member, cluster_id in zip(two_clusters, ids, strict=True):
+            assert f"{member.url} has the cluster ID {cluster_id:x}" in sent.value.text
+        with pytest.raises(errors.MixedClusters) as refused:
+            client.put("refused", b"")
+        assert refused.value.retry_safe
+        assert client.maintenance.status(endpoint=two.url).cluster_id == ids[1]
+        client.set_endpoints([one.url])
+        assert client.put("flag", b"").revision == watch.next(SOON_S).revision
+        assert not client.get("refused")
+        client.set_endpoints([two.url])
+        assert not client.get("refused")
+        with pytest.raises(errors.StoreReplaced):
+            watch.next(SOON_S)
+
+
+@pytest.mark.long
+@pytest.mark.anyio
+async def test_read_from_another_cluster_is_refused_until_that_stops(two_clusters):
+    """Its revision is lower, and the read that confirms this goes to the first cluster again."""
+    one, two = two_clusters
+    async with trimaran.connect(one.url, probe_interval_s=600) as client:
+        await client.put("k", b"v")
+        await reach(client, one, two)
+        with pytest.raises(errors.MixedClusters) as caught:  # noqa: PT012 - either call may go to the second cluster
+            assert await client.get("k")
+            assert await client.get("k")
+        assert caught.value.retry_safe
+        two.kill()
+        assert await client.get("k")
+        assert client.backend.generation == 0
+
+
+@pytest.mark.long
+@pytest.mark.anyio
+async def test_watch_returns_to_its_own_cluster(two_clusters):
+    async with trimaran.connect(two_clusters[0].url, probe_interval_s=600) as client:
+        put = await client.put("k", b"")
+        await reach(client, *two_clusters)
+        while client.backend.caller.balancer.pick_now().endpoint.url != two_clusters[0].url:
+            pass  # until the other cluster is next
+        async with client.watch("k", start_revision=put.revision) as watch:
+            assert (await anext(watch)).revision == put.revision
+        assert client.backend.generation == 0
+        with pytest.raises(errors.MixedClusters):
+            await client.get("k")
+
+
+async def reach(client, *members):
+    client.set_endpoints([each.url for each in members])
+    balancer = client.backend.caller.balancer
+    while not all(balancer.find(url).channel.connected for url in client.endpoints):
+        await balancer.wait_change()
+
+
+@pytest.mark.long
+@pytest.mark.anyio
+async def test_check_logs_in_to_each_cluster_as_an_ordinary_user(two_clusters):
+    for each in two_clusters:
+        await fill(each.url, "old", OLD_REVISION, auth=True)
+    async with trimaran.connect(two_clusters[0].url, user="app", password="secret") as client:
+        await client.get("app/flag")
+        await reach(client, *two_clusters)
+        with pytest.raises(errors.MixedClusters):
+            await client.backend.caller.cluster_check.run()
+
+
+@pytest.mark.long
+@pytest.mark.anyio
+async def test_status_check_finds_two_clusters(two_clusters):
+    async with trimaran.connect(two_clusters[0].url) as client:
+        await reach(client, *two_clusters)
+        for each in two_clusters:
+            await client.backend.caller.status(client.backend.caller.channel_to(each.url))
+        with pytest.raises(errors.MixedClusters):
+            await client.lease_grant(60)
+
+
+@pytest.mark.long
+@pytest.mark.anyio
+async def test_old_member_without_a_leader_does_not_block_the_restored_cluster(two_clusters):
+    old, new = two_clusters
+    async with trimaran.connect(old.url) as client:
+        await client.put("k", b"")
+        await client.cluster.add(["http://127.0.0.1:9"])
+        with anyio.fail_after(2 * SOON_S):
+            while (await client.maintenance.status()).leader:
+                await anyio.lowlevel.checkpoint()
+        await reach(client, old, new)
+        client.backend.caller.balancer.report(client.backend.caller.balancer.find(old.url), errors.NoLeader())
+        await client.put("k", b"")
+        assert client.backend.generation == 1
+
+
 @pytest.mark.parametrize(
     ("cluster_id", "revision", "bound", "replacements"),
     [

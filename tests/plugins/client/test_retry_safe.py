@@ -57,6 +57,7 @@ UNKNOWN = {
     "it ends a wait or a block, part of which may have been applied": """
         WatchCanceled SessionExpired LeaseLost SessionLost LockLost LeadershipLost PlaceLost JobLost WatchClosed
     """,
+    "a write may have reached either cluster; other calls set it on the instance": "MixedClusters",
     "its meaning is unknown": "StatusError",
     "only members receive it": "UnsupportedPeerRpc",
 }

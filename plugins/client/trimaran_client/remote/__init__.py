@@ -14,6 +14,7 @@ channel.py            one endpoint: calls and streams over a link, which is open
 retrying.py           decides which failed calls may be retried (pure)
 balancer.py           chooses the endpoint: round-robin, without those that fail or lag
 tokens.py             a user's token: requested, stored, renewed
+cluster_check.py      notices endpoints of different clusters
 caller.py             tries endpoints in turn, within the timeout
 continuity.py         notices that the store was restored or replaced
 persistent_stream.py  a stream that is reopened whenever it breaks

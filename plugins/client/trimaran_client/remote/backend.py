@@ -23,6 +23,7 @@ from trimaran_client.remote.reopening import Reopening
 from trimaran_client.remote.watches import RemoteWatch, Watches
 from trimaran_client.renewals import Renewals, RenewedLease
 from trimaran_client.requests import Get, KeyLike, Op, WatchFrom, encode_key, is_linearizable, reads_only
+from trimaran_client.timeouts import limit_s
 from trimaran_client.values import KeyValue, LeaseGrant, OpResult
 
 
@@ -139,10 +140,19 @@ class RemoteBackend(Backend):
 
     async def _note(self, response: bytes, bound: int, key_read: KeyLike | None) -> None:
         """The leasing proxy of etcd repeats an old header for a single key, so a range read must confirm a lower revision."""
-        if (header := wire.header(response)).revision < bound and key_read is not None:
+        continuity, header = self._watches.continuity, wire.header(response)
+        if continuity.is_foreign(header):
+            await self._check_endpoints(was_written=key_read is None)
+        if header.revision < bound and key_read is not None:
             request = Get(key_read, encode_key(key_read) + b"\0", count_only=True)
             header = wire.header(await self.caller.unary(*wire.encode(request), self.options))
-        self._watches.continuity.note(header, bound)
+        continuity.note(header, bound)
+
+    async def _check_endpoints(self, *, was_written: bool) -> None:
+        """Raises MixedClusters. If the call's time runs out first, the check continues for later calls."""
+        self.caller.check()
+        with anyio.move_on_after(limit_s(self.options.timeout_s)):
+            await self.caller.cluster_check.run(was_written=was_written)
 
     async def watch(self, request: WatchFrom) -> RemoteWatch:
         if self._owner.is_ancestor:

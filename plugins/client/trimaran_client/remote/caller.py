@@ -20,11 +20,13 @@ from trimaran_client.detached import DETACHMENT, DetachedCalls
 from trimaran_client.log_relay import LOG
 from trimaran_client.remote.balancer import Balancer, Subchannel
 from trimaran_client.remote.channel import Channel, ChannelSettings, ChannelStream, Metadata
+from trimaran_client.remote.cluster_check import ClusterCheck
 from trimaran_client.remote.endpoint import ServerEndpoint, parse_endpoint
 from trimaran_client.remote.failures import NotSent
 from trimaran_client.remote.retrying import (
     PERSISTENT_STREAMS,
     READ_ONLY,
+    STALE_TOKEN,
     Backoff,
     Random,
     RetryVerdict,
@@ -44,6 +46,7 @@ T = TypeVar("T")
 Operation: TypeAlias = Callable[[Channel, Metadata, float | None], Awaitable[T]]
 
 _AUTHENTICATE = "/etcdserverpb.Auth/Authenticate"
+_MEMBER_LIST = "/etcdserverpb.Cluster/MemberList"
 _STATUS = "/etcdserverpb.Maintenance/Status"
 _STATUS_REQUEST = pb.StatusRequest().SerializeToString()
 _NO_OPTIONS = CallOptions()
@@ -102,6 +105,7 @@ class RemoteCaller:
         self._visited: dict[str, Channel] = {}
         self.unreachable_after_s = unreachable_after_s
         self.balancer = Balancer(settings, tasks, random, probe_interval_s, self.status)
+        self.cluster_check = ClusterCheck(self.balancer, tasks, self._cluster_id)
         self.balancer.set_endpoints(endpoints)
         self.balancer.start_probing()
 
@@ -169,8 +173,25 @@ class RemoteCaller:
             # A user who may not ask for the status still learns that the member has no leader.
             metadata = self.metadata(require_leader=True)
             response = await channel.unary(_STATUS, _STATUS_REQUEST, metadata, _STATUS_TIMEOUT_S, read_only=True)
-            return pb.StatusResponse.FromString(response)
+            status = pb.StatusResponse.FromString(response)
+            self.cluster_check.note_status(status.header.cluster_id)
+            return status
         raise errors.DeadlineExceeded(f"{channel.endpoint.url} did not send its status within {_STATUS_TIMEOUT_S:g} s")
+
+    async def _cluster_id(self, channel: Channel) -> int:
+        """Unlike the status, etcd gives the list of members to every user. Raises ApiError."""
+
+        async def ask() -> int:
+            response = await channel.unary(_MEMBER_LIST, b"", self.metadata(require_leader=True), read_only=True)
+            return pb.MemberListResponse.FromString(response).header.cluster_id
+
+        try:
+            return await ask()
+        except STALE_TOKEN:  # another cluster may have issued it
+            if not self.tokens.has_user:
+                raise
+        await self.renew_token_at(channel)
+        return await ask()
 
     async def renew_token(self, refused: str) -> None:
         """Raises ApiError: AuthFailed if the password is wrong."""
@@ -323,6 +344,8 @@ class _Attempts(Generic[T]):
         tried: set[Subchannel] = set()
         while True:
             self._caller.check()
+            if self._caller.cluster_check.is_due and url is None and not self._is_login:
+                await self._within(self._caller.cluster_check.run())
             sub, channel = None, alone
             try:
                 if self._caller.tokens.missing and not self._is_login:

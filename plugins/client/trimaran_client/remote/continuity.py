@@ -20,6 +20,9 @@ class Continuity:
         self.generation = self.revision = self._cluster_id = 0
         self._on_replaced = on_replaced
 
+    def is_foreign(self, header: pb.ResponseHeader) -> bool:
+        return header.cluster_id != self._cluster_id and bool(header.cluster_id and self._cluster_id)
+
     def note(self, header: pb.ResponseHeader, bound: int = 0) -> None:
         """For a linearizable request, `bound` is `revision` from before it was sent."""
         if not header.cluster_id:  # etcd's grpc-proxy makes up some headers

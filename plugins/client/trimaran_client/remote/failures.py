@@ -1,6 +1,6 @@
 """Errors of calls that got no response: the request was not sent, or the connection was lost during the call.
 
-Both have the code UNAVAILABLE; `retry_safe` tells them apart.
+Both have the code UNAVAILABLE; `retry_safe` tells them apart. MixedClusters has it too, so that recipes wait it out.
 """
 
 from __future__ import annotations
@@ -30,3 +30,10 @@ class NotSent(_Unanswered):
 
 class ConnectionLost(_Unanswered):
     """The connection was lost during the call: the request may have been applied."""
+
+
+class MixedClusters(ApiError):
+    """The client's endpoints belong to different clusters. `retry_safe` is true unless a write was sent."""
+
+    code = StatusCode.UNAVAILABLE
+    text = "the endpoints belong to different clusters"

@@ -27,6 +27,7 @@ from trimaran_client.outage import RETRY_S
 from trimaran_client.remote.caller import RemoteCaller
 from trimaran_client.remote.channel import Channel
 from trimaran_client.remote.continuity import Continuity
+from trimaran_client.remote.failures import MixedClusters
 from trimaran_client.remote.persistent_stream import PersistentStream
 from trimaran_client.remote.retrying import STALE_TOKEN, RetryVerdict, classify_error
 from trimaran_client.requests import WatchFrom
@@ -210,6 +211,8 @@ class Watches:
     async def begin(self, request: WatchFrom) -> RemoteWatch:
         """Create a watch. It is active when this returns. Raises ApiError."""
         self._caller.check()
+        if self._caller.cluster_check.is_due:
+            await self._caller.cluster_check.run()
         watch = RemoteWatch(self, request)
         self._all[watch] = None
         if self._stream.open:
@@ -308,6 +311,8 @@ class Watches:
 
     async def on_message(self, message: bytes, channel: Channel) -> None:
         response = pb.WatchResponse.FromString(message)
+        if self.continuity.is_foreign(response.header):
+            await self._check_endpoints()
         self.continuity.note(response.header)
         if response.created:
             is_behind = response.header.revision < self._expected_revision
@@ -327,6 +332,14 @@ class Watches:
                 watch.take(response, len(message))
                 if watch.full:
                     self._take_off_stream(watch)
+
+    async def _check_endpoints(self) -> None:
+        """Raises MixedClusters, so that the stream looks for a member of its own cluster, and no watch ends."""
+        try:
+            await self._caller.cluster_check.run()
+        except MixedClusters:
+            await anyio.sleep(RETRY_S)
+            raise
 
     async def _check_revision(self, channel: Channel, key: bytes) -> None:
         """A linearizable read tells a member that lags from a store that went back. The user may read a watched key."""

@@ -1,0 +1,82 @@
+"""Tells endpoints of different clusters from a restore, by asking all of them for their cluster ID at the same time.
+
+A member without a leader does not count: after a restore, one of the old cluster may still be running, and it accepts no
+writes. Nor does an endpoint that fails to respond.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+
+import anyio
+
+from trimaran.api.errors import ApiError
+from trimaran_client.log_relay import LOG
+from trimaran_client.remote.balancer import Balancer
+from trimaran_client.remote.channel import Channel
+from trimaran_client.remote.failures import MixedClusters
+from trimaran_client.tasks import Starter, Tasks
+
+_TIMEOUT_S = 2.0
+
+
+class ClusterCheck:
+    """`ask` returns the cluster ID of one channel's member, or 0 for a proxy; it raises ApiError."""
+
+    def __init__(self, balancer: Balancer, tasks: Starter, ask: Callable[[Channel], Awaitable[int]]) -> None:
+        #: Whether a call must `run` the check before it is sent.
+        self.is_due = False
+        self._balancer = balancer
+        self._tasks = tasks
+        self._ask = ask
+        self._status_id = 0
+        self._ids: dict[str, int] = {}
+        #: Set when the running probe ends. Concurrent calls share it.
+        self._probed: anyio.Event | None = None
+
+    def note_status(self, cluster_id: int) -> None:
+        if cluster_id:
+            self.is_due |= self._status_id not in (0, cluster_id)
+            self._status_id = cluster_id
+
+    async def run(self, *, was_written: bool = False) -> None:
+        """Raises MixedClusters."""
+        if len(self._balancer.endpoints) < 2:
+            self.is_due, self._ids = False, {}
+            return
+        if self._probed is None:
+            self._probed = anyio.Event()
+            self._tasks.start_soon(self._probe, self._probed)
+        await self._probed.wait()
+        if text := self._difference():
+            error = MixedClusters(text + "; this write went to one of them" * was_written)
+            error.retry_safe = not was_written
+            raise error
+
+    def _difference(self) -> str:
+        ids = {url: self._ids[url] for url in self._balancer.endpoints if self._ids.get(url)}
+        found = ", ".join(f"{url} has the cluster ID {each:x}" for url, each in ids.items())
+        return f"{MixedClusters.text}: {found}" if len(set(ids.values())) > 1 else ""
+
+    async def _probe(self, probed: anyio.Event) -> None:
+        ids: dict[str, int] = {}
+
+        async def ask(url: str, channel: Channel) -> None:
+            with anyio.move_on_after(_TIMEOUT_S), suppress(ApiError):
+                ids[url] = await self._ask(channel)
+
+        try:
+            async with Tasks() as asking:
+                for url in self._balancer.endpoints:
+                    if (sub := self._balancer.find(url)) and sub.channel.connected:
+                        asking.start_soon(ask, url, sub.channel)
+                await asking.wait()
+            earlier, self._ids = self._difference(), ids
+            text = self._difference()
+            self.is_due = bool(text)
+            if text and not earlier:  # recipes wait out the error without reporting it
+                LOG.error("%s", text)
+        finally:
+            self._probed = None
+            probed.set()
