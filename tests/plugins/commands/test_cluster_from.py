@@ -1,5 +1,7 @@
 """`trimaran cluster init --from`."""
 
+import re
+import shlex
 import shutil
 import subprocess
 import sys
@@ -7,13 +9,14 @@ from pathlib import Path
 
 import pytest
 
-from tests.plugins.commands.composed import as_root, cli, files, read_until, started
+from tests.plugins.commands.composed import as_root, cli, files, read_until, shell, started
 from tests.plugins.commands.ports import free_ports
 from trimaran import ConfigError, open_node_blocking, open_store_blocking
 from trimaran_cli.deployment import seeding
 from trimaran_settings.keywords import resolve
 
 ENCRYPTED = {"wrappers": "encrypted", "plugin_options": {"wrapper.encrypted": {"key_file": "data.key"}}}
+LIMITS = {"prefixes": {"a.b/": {"max_keys": 5}}, "max_leases": 3}
 
 
 @pytest.fixture(autouse=True)
@@ -77,6 +80,63 @@ def test_open_store_and_its_snapshot_are_copied():
         cli("snapshot", "save", "saved.db", "--endpoints", "./data", "--dial-timeout", "60s")
     shutil.rmtree("prod")
     assert "Copied revision 2 " in init("saved.db", "--hosts", "localhost")
+
+
+def printed_flags(output):
+    return [word for flags in re.findall("again with (--.*)", output) for word in shlex.split(flags)]
+
+
+def test_store_without_protections_reports_only_the_backup():
+    closed_store()
+    output = init("old/data")
+    assert "The backup now goes to prod/backup, beside the data" in output
+    assert "Not carried over" not in output
+
+
+def test_printed_flags_carry_the_protections_over():
+    limits = {"admission.limits": LIMITS}
+    closed_store(backup_url="far", backup_key_file="data.key", audit_log="a", admission="limits", plugin_options=limits)
+    output = init("old/data")
+    assert output.count("Not carried over") == 4
+    shutil.rmtree("prod")
+    output = init(
+        "old/data", *(each.replace("BACKUP_URL", "far").replace("FILE", "data.key") for each in printed_flags(output))
+    )
+    assert f"The backup now goes to {Path('far/cluster').absolute()}.\n" in output
+    assert "Not carried over" not in output
+    options = resolve({"config_file": "prod/m2/member.toml"}).config.plugin_options
+    assert Path(options["observer.audit"]["file"]).match("prod/m2/audit.log")
+    assert options["admission.limits"] == LIMITS | {"max_leases": "3"}
+
+
+def test_omitted_encryption_function_retention_and_policy_are_reported():
+    Path("policy.toml").write_text('[roles.all]\nembedded = true\nallow = [{ prefix = "", access = "readwrite" }]')
+    access = {"authorization": "policy", "policy_file": "policy.toml", "admission": [lambda request: None]}
+    closed_store(auto_compaction_retention="720h", **access, **ENCRYPTED)
+    output = init("old/data", "--wrappers", "")
+    for remedy in ("--wrappers encrypted", "file in --admission", "auto-compaction-retention", "policy.toml"):
+        assert remedy in output
+
+
+@pytest.mark.long
+def test_moved_store_keeps_its_backup_and_denied_commands_name_the_profile(tmp_path):
+    with open_store_blocking("data", open_timeout_s=200, backup_url="far", audit_log="audit") as store:
+        store.put("k", b"v")
+    flags = printed_flags(init("data"))
+    assert str(tmp_path / "far/cluster") in flags
+    shutil.rmtree("prod")
+    init("data", *flags)
+    with started(tmp_path / "prod") as runner:
+        read_until(runner)
+        for command in ("top --once", "compact 1", "member list", "endpoint hashkv", "doctor", "snapshot save x"):
+            output = shell(tmp_path, f"trimaran --endpoints ./prod/m1/data {command} 2>&1 || true")
+            assert f"`. {tmp_path}/prod/client/env`" in output, command
+            assert "role" not in output.replace(str(tmp_path), "")
+        as_root(tmp_path / "prod", f"trimaran snapshot save x {re.search('--endpoints .*', output)[0]}")
+        shutil.rmtree("prod/client")
+        assert "client/env, where" in shell(tmp_path, "trimaran --endpoints ./prod/m1/data compact 1", code=1)
+    assert not list(Path("far").rglob("aside-*"))
+    assert Path("prod/m1/audit.log").stat().st_size
 
 
 CRASHING = """

@@ -4,12 +4,14 @@ from types import SimpleNamespace
 
 import pytest
 import trio
+from click.testing import CliRunner
 
 from tests.plugins.commands.ctl import trimaran
 from tests.servers import running
 from tests.servers import trimaran as trimaran_server
 from trimaran.api import messages as pb
 from trimaran.api.errors import PermissionDenied
+from trimaran_cli.ctl import member
 from trimaran_cli.ctl.exits import Failed
 from trimaran_cli.ctl.member_names import find_member
 
@@ -76,6 +78,33 @@ def test_id_needs_no_permission_to_list_members():
     assert find("c", may_list=False) == 0xC
     with pytest.raises(PermissionDenied):
         find("one", may_list=False)
+
+
+@pytest.mark.parametrize(
+    ("members", "flags", "warns"),
+    [
+        ([pb.Member(name="a")], [], True),
+        ([pb.Member(name="a")], ["--learner"], False),
+        ([pb.Member(name="a"), pb.Member(name="b")], [], False),
+        ([pb.Member(name="a"), pb.Member(name="b", isLearner=True)], [], True),
+        ([pb.Member(name="a"), pb.Member(name="b"), pb.Member()], [], True),
+        (None, [], False),
+    ],
+)
+def test_addition_warns_if_the_quorum_needs_an_unstarted_member(monkeypatch, members, flags, warns):
+    async def call(client, method, request, response):
+        if method == "Cluster/MemberAdd":
+            return response()
+        if members is None:
+            raise PermissionDenied
+        return response(members=members)
+
+    monkeypatch.setattr(member, "call", call)
+    monkeypatch.setattr(member, "run", lambda settings, work: trio.run(work, None))
+    result = CliRunner().invoke(member.add, ["new", "--peer-urls", "http://127.0.0.1:9", *flags])
+    assert result.exit_code == 0
+    assert result.stdout.startswith("Member ")
+    assert ("--learner" in result.stderr) == warns
 
 
 def test_every_member_command_treats_a_name_like_its_id(tmp_path):

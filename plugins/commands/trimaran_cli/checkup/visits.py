@@ -20,6 +20,7 @@ from trimaran.api import errors
 from trimaran.api import messages as pb
 from trimaran.api.errors import ApiError
 from trimaran_cli.checkup import probes
+from trimaran_cli.ctl.denials import profile_step
 from trimaran_cli.ctl.flags import Settings
 from trimaran_cli.ctl.session import call, connected, for_long_calls, text_of
 from trimaran_client.remote.backend import RemoteBackend
@@ -76,7 +77,7 @@ class Visitor:
     def why(self, error: ApiError) -> str:
         """The reason for a failed call, and the remedy if that is a login."""
         if isinstance(error, errors.UserEmpty | errors.PermissionDenied):
-            return self._login_error or f"{reason_of(error)}; run this as an administrator"
+            return self._login_error or f"{reason_of(error)}; {profile_step(error) or 'run this as an administrator'}"
         return (isinstance(error, errors.DeadlineExceeded) and self._login_error) or reason_of(error)
 
     async def visit(self, url: str, *, with_status: bool = True) -> Visit:

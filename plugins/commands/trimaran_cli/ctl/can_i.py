@@ -11,6 +11,7 @@ from google.protobuf.struct_pb2 import Struct
 
 from trimaran.api.errors import ApiError, PermissionDenied, StatusCode
 from trimaran.api.services import SPECS
+from trimaran_cli.ctl.denials import profile_step
 from trimaran_cli.ctl.exits import Failed, bad_args
 from trimaran_cli.ctl.flags import Settings, command
 from trimaran_cli.ctl.printer import emit, show_json, unsupported
@@ -102,7 +103,8 @@ def _ask(settings: Settings, question: Struct) -> dict[str, Any]:
         try:
             return await client.backend.call(_PATH, question.SerializeToString())
         except PermissionDenied as error:
-            raise Failed(error.text, _EXIT_FAILED, "asking about someone else needs admin permission") from error
+            step = profile_step(error) or "asking about someone else needs admin permission"
+            raise Failed(error.text, _EXIT_FAILED, step) from error
         except ApiError as error:
             if error.code != StatusCode.UNIMPLEMENTED:
                 raise

@@ -11,6 +11,7 @@ from trimaran.api import messages as pb
 from trimaran.api.errors import ApiError, PermissionDenied, StatusCode
 from trimaran.api.keyrange import END_OF_KEYS, prefix_range
 from trimaran_cli.ctl.columns import Column
+from trimaran_cli.ctl.denials import profile_step
 from trimaran_cli.ctl.exits import EXIT_ERROR, Failed
 from trimaran_cli.ctl.flags import Settings
 from trimaran_cli.ctl.printer_keys import key_text, printable
@@ -24,9 +25,8 @@ async def diagnose(client: Client, method: str, request: Message, response: type
     try:
         data = await client.backend.call(f"/trimaran.Diagnostics/{method}", request.SerializeToString())
     except PermissionDenied as error:
-        raise Failed(
-            error.text, EXIT_ERROR, "this command needs admin permission, such as that of the user root"
-        ) from error
+        hint = profile_step(error) or "this command needs admin permission, such as that of the user root"
+        raise Failed(error.text, EXIT_ERROR, hint) from error
     except ApiError as error:
         if error.code is StatusCode.DEADLINE_EXCEEDED:
             hint = "this command needs no quorum, but a login or a permission check may: run trimaran doctor"

@@ -16,6 +16,7 @@ from google.protobuf.message import Message
 
 from trimaran.api import messages as pb
 from trimaran.api.errors import ApiError, PermissionDenied
+from trimaran_cli.ctl.denials import profile_step, show_profile_step
 from trimaran_cli.ctl.exits import EXIT_ERROR, Failed
 from trimaran_cli.ctl.flags import Settings, command
 from trimaran_cli.ctl.gotext import boolean, duration, quote, size
@@ -61,7 +62,8 @@ async def cluster_members(client: RemoteClient) -> list[pb.Member]:
     try:
         return await members_of(client)
     except ApiError as error:
-        raise Failed(f"failed to fetch endpoints from etcd cluster member list: {text_of(error)}") from error
+        message = f"failed to fetch endpoints from etcd cluster member list: {text_of(error)}"
+        raise Failed(message, next_step=profile_step(error)) from error
 
 
 def client_urls(members: list[pb.Member]) -> list[str]:
@@ -132,6 +134,7 @@ async def _health(client: RemoteClient, endpoint: str, url: str) -> Health:
         pass  # the permission check needs a leader, so the member is healthy
     except ApiError as failure:
         error = text_of(failure)
+        show_profile_step(failure)
     took = duration(trio.current_time() - began)
     if not error:
         error = await _alarms(client, url)
@@ -174,6 +177,7 @@ class EndpointResult(Generic[M]):
     endpoint: str
     response: M | None
     error: str
+    next_step: str = ""
 
 
 @command("status")
@@ -210,7 +214,7 @@ async def _call_endpoint(
             endpoint, await call(client, f"Maintenance/{method}", request, response, endpoint=url), ""
         )
     except ApiError as error:
-        return EndpointResult(endpoint, None, text_of(error))
+        return EndpointResult(endpoint, None, text_of(error), profile_step(error))
 
 
 def _show_results(
@@ -232,6 +236,8 @@ def _show_results(
     for each in found:
         if each.response is None:
             click.echo(f"Failed to get the {noun} of endpoint {each.endpoint} ({each.error})", err=True)
+        if each.next_step:
+            click.echo(f"Next: {each.next_step}", err=True)
     responses = [(each.endpoint, each.response) for each in found if each.response is not None]
     form = settings.write_out
     if form == "simple":

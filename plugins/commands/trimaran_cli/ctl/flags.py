@@ -201,12 +201,22 @@ def command(
     return decorate
 
 
+def current_endpoints() -> tuple[str, ...]:
+    """Those of the running command, for code that has no `Settings`."""
+    ctx = click.get_current_context(silent=True)
+    return _split(ctx.params.get(f"{_PREFIX}endpoints", "") if ctx else "")
+
+
+def _split(endpoints: str) -> tuple[str, ...]:
+    return tuple(each.strip() for each in endpoints.split(",") if each.strip())
+
+
 def _settings(given: dict[str, Any], ctx: click.Context) -> Settings:
     if given["write_out"] not in FORMATS:
         raise Failed("unsupported output format", EXIT_BAD_FEATURE, f"--write-out must be one of {', '.join(FORMATS)}")
     for each in ("debug", "insecure_discovery"):
         del given[each]
-    endpoints = tuple(each.strip() for each in given.pop("endpoints").split(",") if each.strip())
+    endpoints = _split(given.pop("endpoints"))
     source = ctx.get_parameter_source(f"{_PREFIX}command_timeout")
     chosen = source is not None and source is not click.core.ParameterSource.DEFAULT
     return Settings(endpoints=endpoints, command_timeout_given=chosen, **given)

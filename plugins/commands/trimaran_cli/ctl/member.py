@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
 from typing import Any, TypeAlias
 
 import click
+import trio
 
 from trimaran.api import messages as pb
+from trimaran.api.errors import ApiError
 from trimaran_cli.ctl.exits import bad_args
 from trimaran_cli.ctl.flags import Settings, command
 from trimaran_cli.ctl.get import is_serializable
@@ -23,6 +26,7 @@ _HEADINGS = ("ID", "Status", "Name", "Peer Addrs", "Client Addrs", "Is Learner")
 _Changed: TypeAlias = pb.MemberRemoveResponse | pb.MemberUpdateResponse | pb.MemberPromoteResponse
 _Request: TypeAlias = pb.MemberRemoveRequest | pb.MemberUpdateRequest | pb.MemberPromoteRequest
 _NO_ID = "member ID is not provided"
+_LIST_S = 2.0
 
 
 @click.group(cls=CtlGroup)
@@ -43,8 +47,29 @@ def add(settings: Settings, words: tuple[str, ...], peer_urls: str, learner: boo
     if not peer_urls:
         bad_args("member peer urls not provided")
     request = pb.MemberAddRequest(peerURLs=peer_urls.split(","), isLearner=learner)
-    response = ask(settings, "Cluster/MemberAdd", request, pb.MemberAddResponse)
+
+    async def work(client: Client) -> pb.MemberAddResponse:
+        if not learner:
+            await _warn_of_quorum(client)
+        return await call(client, "Cluster/MemberAdd", request, pb.MemberAddResponse)
+
+    response = run(settings, work)
     show(settings, response, lambda: _added(response, words[0], peer_urls), json=_json(settings, response))
+
+
+async def _warn_of_quorum(client: Client) -> None:
+    """The list is only for this warning, so it needs no quorum, and may fail."""
+    with trio.move_on_after(_LIST_S), suppress(ApiError):
+        listed = await call(client, "Cluster/MemberList", pb.MemberListRequest(), pb.MemberListResponse)
+        voters = [each for each in listed.members if not each.isLearner]
+        quorum, started = (len(voters) + 1) // 2 + 1, sum(bool(each.name) for each in voters)
+        if started < quorum:
+            click.echo(
+                f"Warning: the new quorum is {quorum} of {len(voters) + 1} members, with only {started} started. Until "
+                "another one starts, the cluster accepts no writes, and this addition cannot be undone. "
+                "It is safer to add a member with --learner, and promote it once it runs.",
+                err=True,
+            )
 
 
 def _added(response: pb.MemberAddResponse, name: str, peer_urls: str) -> Iterator[str]:

@@ -17,6 +17,7 @@ from trimaran.api import errors
 from trimaran.api import messages as pb
 from trimaran.api.errors import ApiError
 from trimaran.failures import failures_of
+from trimaran_cli.ctl.denials import profile_step
 from trimaran_cli.ctl.exits import EXIT_BAD_ARGS, EXIT_BAD_CONNECTION, EXIT_ERROR, Failed
 from trimaran_cli.ctl.flags import Settings
 from trimaran_client.batching import is_too_large
@@ -24,7 +25,7 @@ from trimaran_client.client import Client
 from trimaran_client.remote.backend import RemoteBackend
 from trimaran_client.remote.connecting import RemoteClient, connect
 from trimaran_client.remote.endpoint import is_directory
-from trimaran_client.remote.failures import ConnectionLost, NotSent
+from trimaran_client.remote.failures import ConnectionLost, MixedClusters, NotSent
 from trimaran_client.undo.times import HistoryCompacted, TimesUnavailable
 
 T = TypeVar("T")
@@ -41,6 +42,7 @@ _NEXT: tuple[tuple[type[ApiError], str], ...] = (
         "check --endpoints (or ETCDCTL_ENDPOINTS), that a server is listening, and whether it needs TLS or another --cert",
     ),
     (ConnectionLost, "the request may have been applied: check before you retry"),
+    (MixedClusters, "list the members of only one cluster in --endpoints"),
     (errors.NotSupportedForLearner, "add a voting member to --endpoints"),
     (errors.UserEmpty, "pass --user NAME, or the --cert or --auth-jwt-token that the cluster's policy requires"),
     (errors.AuthFailed, "check --user and its password"),
@@ -145,7 +147,7 @@ def text_of(error: ApiError) -> str:
 def next_step(error: ApiError) -> str:
     if is_too_large(error):  # a mirror's note names the key
         return "; ".join(getattr(error, "__notes__", ()))
-    return next((step for kind, step in _NEXT if isinstance(error, kind)), "")
+    return profile_step(error) or next((step for kind, step in _NEXT if isinstance(error, kind)), "")
 
 
 async def call(client: Client, method: str, request: Message, response: type[M], *, endpoint: str | None = None) -> M:

@@ -12,6 +12,7 @@ import trio
 
 from trimaran.api.errors import Compacted, PermissionDenied, UserEmpty
 from trimaran_cli.ctl import gotext
+from trimaran_cli.ctl.denials import profile_step
 from trimaran_cli.ctl.exits import EXIT_ERROR, Failed, bad_args
 from trimaran_cli.ctl.flags import Settings, command
 from trimaran_cli.ctl.grammar import flag
@@ -169,9 +170,8 @@ async def _read(survey: Survey, client: Client, *, history: bool) -> None:
             try:
                 await survey.read_history(client)
             except (PermissionDenied, UserEmpty) as error:
-                raise Failed(
-                    error.text, EXIT_ERROR, "history needs read permission for all keys: add --no-history"
-                ) from error
+                step = profile_step(error) or "history needs read permission for all keys: add --no-history"
+                raise Failed(error.text, EXIT_ERROR, step) from error
     except Compacted as error:
         raise Failed("the store was compacted while it was being read", EXIT_ERROR, "run the command again") from error
 

@@ -18,6 +18,7 @@ import trio
 
 from trimaran.api import messages as pb
 from trimaran.api.errors import ApiError
+from trimaran_cli.ctl.denials import show_profile_step
 from trimaran_cli.ctl.exits import EXIT_BAD_ARGS, EXIT_INTERRUPTED, EXIT_INVALID_INPUT, Failed, bad_args
 from trimaran_cli.ctl.flags import Settings, command
 from trimaran_cli.ctl.gotext import quote, split_line
@@ -133,6 +134,7 @@ class WatchPrinter:
 
     def _print_end(self, error: ApiError, compact_revision: int) -> None:
         click.echo(f"watch was canceled ({text_of(error)})", err=True)
+        show_profile_step(error)
         self._show(
             self._response(WatchBatch(self._header.revision, ())), canceled=True, compact_revision=compact_revision
         )

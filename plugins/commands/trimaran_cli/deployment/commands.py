@@ -23,6 +23,8 @@ from trimaran_cli.deployment.changes import directory_argument, scp_target
 from trimaran_cli.deployment.composing import check_files, compose
 from trimaran_cli.deployment.contents import cluster_files
 from trimaran_cli.deployment.directory import member_folders, require_empty, shell_word, write_files
+from trimaran_cli.deployment.existing import MemberFolder
+from trimaran_cli.deployment.omissions import omission_lines
 from trimaran_cli.deployment.plan import CA_FOLDER, LOG_FILE, PROFILE, Member, parse_hosts, plan_members
 from trimaran_cli.deployment.runner import Runner
 from trimaran_cli.deployment.seeding import Source, write_seeded
@@ -167,6 +169,10 @@ def init(
         check_files(files, members[0], is_remote=bool(hosts))
         if source:
             write_seeded(directory, files, members, source)
+            config = MemberFolder(directory / members[0].folder).loaded_config
+            click.echo(_backup_note(directory, backup_url, is_remote=bool(hosts)))
+            for line in omission_lines(source, config, has_backup_url=bool(backup_url)):
+                click.echo(line)
         else:
             write_files(directory, files)
     except (OSError, ValueError, StartupError, AwayError, RestoreError, SharedLogError) as error:
@@ -193,6 +199,13 @@ def init(
         click.echo("\n".join(_steps_for_hosts(directory, members, backup_url)))
     else:
         click.echo(f"Next: trimaran cluster run {shell_word(directory)}")
+
+
+def _backup_note(directory: Path, backup_url: str | None, *, is_remote: bool) -> str:
+    if backup_url and not Path(backup_url).is_relative_to(directory.absolute()):
+        return f"The backup now goes to {backup_url}."
+    place = backup_url or ("each member's folder" if is_remote else directory / "backup")
+    return f"The backup now goes to {place}, beside the data: a disk failure can destroy both."
 
 
 def _access_notes(plugins: Mapping[str, Any]) -> Iterator[str]:

@@ -58,6 +58,7 @@ class Source:
         if path.is_dir() and not is_used(path):
             raise RestoreError(f"{path} has no store: pass a data directory or a snapshot file")
         record, stored = (read_record(path), read_format(path)) if path.is_dir() else (None, {})
+        self.record = record
         #: The wrappers that change what the source stores.
         self.wrappers = tuple(filter(None, stored.get("wrappers", "").split(",")))
         tables = [f"storage.{stored.get(role)}" for role in ("state", "log")]
