@@ -38,7 +38,7 @@ if [ ! -e "$marker" ]; then
       mv "$kept.partial" "$kept"
     fi
     {{- end }}
-    if [ "$POD_NAME" = {{ .Values.recovery.survivor }} ]; then set -- "$@" --force-new-cluster; fi
+    if [ "$POD_NAME" = {{ .Values.recovery.survivor }} ]; then rm -f "$data/forced"; set -- "$@" --force-new-cluster; fi
   elif [ "$POD_NAME" = {{ .Values.recovery.survivor }} ]; then
     echo "recovery.survivor is $POD_NAME, which has no data: choose another pod" >&2
   fi

@@ -7,10 +7,12 @@ from trimaran.failures import StartupError
 from trimaran.member.member import Member
 from trimaran.runtime.base.config import AUTO, NodeConfig
 from trimaran.runtime.base.host import TrioHost
+from trimaran.runtime.links.greeting import BY_FORCE
 from trimaran.runtime.storage.identity import REPLACE_ADVICE, Identity, mark_removed, new_incarnation, write_identity
 
 _FILES_ADVICE = "if the files were moved, move them back; otherwise see docs/disaster-recovery.md"
 _REJOINS = "at its next start it discards its data and joins as a new member, unless it was banned"
+_KEEPS_DATA = "at its next start it moves its data aside, and joins as a new member"
 #: For members whose histories differ. The majority is not always right: one member may have the only copy of a write.
 SPLIT_ADVICE = (
     "do not delete any data directory, because it may hold the only copy of acknowledged writes. Copy them, compare the "
@@ -117,11 +119,13 @@ class Failures:
             return
         self._removal_logged = True
         self.member.mark_removed()
+        by_force = why.endswith(BY_FORCE)
+        self._rejoining = _KEEPS_DATA if by_force else _REJOINS
         next_step = "move the data directory aside; to rejoin, add the member again (`member add`)"
-        self.log.warning("removed", reason=why, next_step=_REJOINS if self._rejoins else next_step)
+        self.log.warning("removed", reason=why, next_step=self._rejoining if self._rejoins else next_step)
         if self._rejoins and self.data_dir is not None:
             try:
-                mark_removed(self.config.data_dir)
+                mark_removed(self.config.data_dir, by_force=by_force)
             except OSError as error:
                 self.log.error("data_dir_not_marked", error=str(error), next_step="empty the data directory")
         self.member.timers.call_after(self.config.election_timeout_s, self._stop_removed)
@@ -131,4 +135,4 @@ class Failures:
             f"move its data directory {self.config.data_dir} aside; to rejoin, it must be added again with `member add`"
         )
         stops = f"member {self.member.id:x} has been permanently removed from the cluster, so it stops"
-        self._fail(NodeRemovedError(f"{stops}: {_REJOINS if self._rejoins else by_hand}"))
+        self._fail(NodeRemovedError(f"{stops}: {self._rejoining if self._rejoins else by_hand}"))

@@ -471,7 +471,7 @@ async def open_node(
     order = plugins.order(config.order)
     make_options(order, config.order_options)  # a mistake in them must not leave a data directory behind
     engine = _engine(config, order, parts)
-    config = engine.configure(config, log)
+    config = engine.configure(config, plugins, log)
     services = parts.services(config, plugins, log)
     make_tasks = parts.tasks(config, plugins, log) if config.tasks else None
     async with open_policies(config, plugins, log, parts.observers) as policies:
@@ -517,7 +517,7 @@ async def _running(
             has_old_data = engine.stores_data and member.machine.applied_index > 0
             node = Node(parts, resources, engine, member, services, policies, auth, make_tasks)
             services.attach(member, node.frontends, node.figures)
-            parts.duties(member, node.corruption, node.versions, resources.stores)
+            parts.duties(member, node.corruption, node.versions, resources.stores, log)
             node.progress.start()
             node.reclaimer.start()
             node.space.start()

@@ -97,7 +97,7 @@ class Parts(Generic[N]):
     shared_log: Callable[[], Engine]
     auto_join: Callable[[], Engine]
     # Upkeep.
-    duties: Callable[[Member, Duty, VersionKeeper, Stores], None]
+    duties: Callable[[Member, Duty, VersionKeeper, Stores, Logger], None]
     reclaimer: Callable[[Member, Stores, StoreWork, Callable[[Callable[[], None]], None]], Duty]
     space_keeper: Callable[[Member, Stores, StoreWork], SpaceKeeper]
     corruption_check: Callable[[Member, Logger, bool], CorruptionCheck]

@@ -181,6 +181,9 @@ class Membership:
     def is_banned(self, name: str) -> bool:
         return _ban_id(name) in self._removed
 
+    def was_forced_out(self, member: int) -> bool:
+        return self.is_banned(forced_out_name(member))
+
     def is_other_incarnation(self, member: int, incarnation: int) -> bool:
         """Whether the member is known to have run with other data than that of this incarnation."""
         known = self._members.get(member)
@@ -359,6 +362,11 @@ class Membership:
     def _taken(self, peer_urls: Iterable[str], *, but: int) -> bool:
         urls = set(peer_urls)
         return any(not urls.isdisjoint(m.peer_urls) for m in self._members.values() if m.id != but)
+
+
+def forced_out_name(member: int) -> str:
+    """A ban of this name, which no member can have, records that --force-new-cluster has removed the member."""
+    return f"\0forced out {member:x}"
 
 
 def _ban_id(name: str) -> int:

@@ -1,8 +1,8 @@
 """Starts nodes: for `trimaran serve`, inside a program, and as the host of a shared store.
 
+shared/          `open_store`: the clients of a shared store, and what they agree on with its host
 starting/        the start sequence
 embedded/        `open_node`: a node in the program's own process
-shared/          `open_store`: the clients of a shared store, and what they agree on with its host
 
 The remaining modules are that host:
 

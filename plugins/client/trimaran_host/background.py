@@ -1,7 +1,7 @@
 """The background process that hosts a shared store, from its launch (trimaran_host/shared/launch.py) to its exit.
 
-It stops in order when its last client has gone, when its lock is replaced or removed, or on SIGTERM. Any remaining
-clients then start another, unless there is a successor (succession.py).
+It stops in order when its last client has gone (a cluster's member waits a little for another), when its lock is
+replaced or removed, or on SIGTERM. Any remaining clients then start another, unless there is a successor (succession.py).
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ from trimaran_host.shared.terms import StoreConflictError, Terms
 from trimaran_host.sharing import POLL_S, RETRY_S, sharing, wait_for_lock
 from trimaran_host.starting.logs import node_logger
 from trimaran_host.starting.program import run_node
-from trimaran_host.starting.sequence import not_protecting
+from trimaran_host.starting.sequence import has_other_members, is_alone, may_have_peers, not_protecting
 from trimaran_host.succession import succeed
 from trimaran_settings.keywords import Resolved, resolve
 from trimaran_settings.model import LOG_LEVELS
@@ -141,6 +141,7 @@ class _Host:
         #: What a stop cancels: the whole start, which may wait for other members; later only the wait for the stop.
         self._until_stop = trio.CancelScope()
         self._ready = threading.Event()
+        self._watcher = Participant(run, terms, self.lock.fileno())
 
     async def run(self, resolved: Resolved) -> None:
         gc.freeze()
@@ -161,14 +162,19 @@ class _Host:
         log = NoticeLog(node_logger(values), run, values["name"], LOG_LEVELS[values["log_level"]])
         record_ports(run, resolved.config)
         run.clear_waived()
+        may_linger = False
         if self._role is Role.HOST_FOR_COMMANDS:
             self._guest_lock = await wait_for_lock(run, run.guest_lock)  # until the process exits
         elif series(terms.version) < series(trimaran.__version__):  # this release was installed under a running program
             resolved = resolved._replace(config=replace(resolved.config, keeps_version=True))
+        elif may_linger := may_have_peers(resolved.config, Plugins()):
+            was_member = has_other_members(resolved.config)
+            self._watcher.is_member = lambda: was_member
         serving = trio.CancelScope()
         launcher = Launcher(serving.cancel, swaps=True, is_handing_over=lambda: bool(run.observe_locks().clients))
         async with run_node(None, log, lambda: resolved, launcher) as node:
             self._until_stop = serving
+            self._watcher.is_member = lambda: may_linger and not is_alone(node)
             gc.freeze()
             write_failure(self.lock, "")
             with suppress(OSError):  # then all of them count
@@ -190,11 +196,10 @@ class _Host:
 
     def watch(self) -> None:
         """On its own thread, so that the process ends even if a plugin or the disk blocks the node. It never takes over."""
-        watcher = Participant(self._run, self._terms, self.lock.fileno())
         for _ in self._polls():
             self._rotate_log()
             try:
-                if (step := watcher.turn(self._role, is_pausing=True)) is not Step.WAIT:
+                if (step := self._watcher.turn(self._role, is_pausing=True)) is not Step.WAIT:
                     break
             except (OSError, StartupError) as error:
                 _LOG.warning("clients_unknown reason=%s", error)

@@ -295,7 +295,10 @@ class NodeSettings(_PythonOnly, total=False):
     strict_reconfig_check: Annotated[Boolean, Help("Reject membership changes that could cause quorum loss.")]
     force_new_cluster: Annotated[
         Boolean,
-        Help("Start a new one-member cluster with this member's data. Use only if most members are permanently lost."),
+        Help(
+            "Start a new one-member cluster with this member's data. Use it once, and only if most members are "
+            "permanently lost. It is refused while the others have a quorum."
+        ),
     ]
     max_learners: Annotated[Integer, Help("Maximum number of learners.")]
     learner_mode: Annotated[

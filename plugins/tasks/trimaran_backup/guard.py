@@ -7,8 +7,8 @@ from dataclasses import replace
 from trimaran.hooks.log import Logger
 from trimaran.hooks.storage import StorageError
 from trimaran.node import NodeConfig, WriteGate
-from trimaran_backup.swapping import finish_swap
 from trimaran_backup.tenure import State, read_tenure, write_tenure
+from trimaran_support.swapping import finish_swap
 
 
 def after_swap(config: NodeConfig, log: Logger) -> None:

@@ -42,7 +42,7 @@ def standby_reason(owner: object) -> str:
 
 
 class Standby:
-    """`restore_beside` blocks, and prepares the swap (swapping.py). `decided` is set after the first look."""
+    """`restore_beside` blocks, and prepares the swap (trimaran_support.swapping). `decided` is set after the first look."""
 
     def __init__(
         self, ownership: Ownership, launcher: Launcher, restore_beside: Callable[[History], None], log: Logger

@@ -36,10 +36,10 @@ from trimaran_backup.ownership import DISPLACED, Ownership
 from trimaran_backup.recovery import RestoredPoint, restore_archive
 from trimaran_backup.staging import staged
 from trimaran_backup.standby import Standby, standby_reason
-from trimaran_backup.swapping import beside
 from trimaran_backup.tenure import Source, State, Tenure, read_tenure, write_tenure
 from trimaran_backup.urls import open_destination
 from trimaran_encrypted import Keyring
+from trimaran_support.swapping import beside
 from trimaran_tools import RestoreError
 
 #: How long a start waits for an archive that it can do without. A slower listing continues in the background.

@@ -17,14 +17,8 @@ from tests.plugins.client.host.shared.hosts import has_host, replace_host, until
 from tests.plugins.commands.composed import shell
 from tests.plugins.commands.ports import free_ports
 from tests.plugins.commands.s3_server import BUCKET, environment, seaweedfs
-from tests.servers import REPOSITORY, child_environment, free_port
-
-EXAMPLES, PAGE = REPOSITORY / "docs/examples", (REPOSITORY / "docs/quickstart.md").read_text()
-SERVE, USE, RESTORE, GROW = (each.strip() for each in re.findall(r"```sh\n(.*?)```", PAGE, re.DOTALL))
-SERVERS = {
-    "shop": f"{SERVE} --port ",
-    "django_shop": re.search("`(gunicorn .*?)`", PAGE)[1] + " --bind 127.0.0.1:",
-}
+from tests.project.examples.quickstart import EXAMPLES, GROW, PAGE, RESTORE, SERVERS, USE, every_version, ready
+from tests.servers import child_environment, free_port
 
 
 def test_page_shows_the_examples():
@@ -54,15 +48,6 @@ def serving(folder, *flags, **variables):
             yield http
         finally:
             server.terminate()
-
-
-def ready(http):
-    def responds():
-        with suppress(httpx.TransportError):
-            return http.get("/")
-
-    until(responds)
-    return http
 
 
 def shipped(http, number):
@@ -144,13 +129,3 @@ def test_rolling_deployment_on_s3_under_load_loses_no_order(folder, tmp_path):
         with trimaran.connect_blocking(str(folder / "third")) as store:
             values = {kv.value.decode(errors="replace").strip('"') for kv in every_version(store)}
         assert set(accepted) <= values
-
-
-def every_version(store):
-    """An order's job is deleted once it is shipped."""
-    last = store.put("end", b"").revision
-    with store.watch_prefix("", start_revision=1) as watch:
-        for event in watch:
-            yield event.kv
-            if event.kv.mod_revision == last:
-                return

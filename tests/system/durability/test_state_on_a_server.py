@@ -15,9 +15,9 @@ from trimaran.disk.datadir import read_format
 from trimaran.hooks.loader import Plugins
 from trimaran.hooks.storage import StorageError, StorageForeignError, StorageLockedError
 from trimaran.node import NodeConfig, open_directory
-from trimaran_backup.swapping import beside, finish_swap
 from trimaran_cli.salvage import salvage as salvage_command
 from trimaran_client.blocking.recipes import save_snapshot_blocking
+from trimaran_support.swapping import beside, finish_swap
 from trimaran_testing.storage import content_of
 from trimaran_tools.closed_store import read_closed_store
 from trimaran_tools.restore import run_restore

@@ -1,6 +1,6 @@
 """Waiting proposals: those not yet given to the order, and those that wait for the outcome of their entries.
 
-Owns their limits and deadlines, and raises the alarm when the space quota is reached. A lone embedded member first
+Owns their limits and deadlines, and raises the alarm when the space quota is reached. An embedded member first
 holds a write that does not fit, while its `SpaceMaker` tries to free space.
 
 Every entry delays those behind it in the log. So only a window of clients' requests is in flight, and the others wait here,
@@ -78,6 +78,10 @@ class Source(Protocol):
 
 
 class SpaceMaker(Protocol):
+    def is_responsible(self) -> bool:
+        """Whether writes should wait for it."""
+        ...
+
     def make_space(self) -> None:
         """A write is held. Free space, and then call `refuse_held`. Called at each turn until then."""
         ...
@@ -182,7 +186,7 @@ class Proposals:
                 return
             error = self._member.gate.error()
         if error is None and added_bytes and (self._held or not self._fits(added_bytes)):
-            if self.space is not None and source is not None and self._member.is_alone:
+            if self.space is not None and source is not None and self.space.is_responsible():
                 self._hold(_Queued(kind, head + body, done, who, source, cost, added_bytes), self._held)
                 return
             error = self._quota_refusal(added_bytes)

@@ -1,7 +1,6 @@
 """How a member starts, joins, and catches up with the others.
 
 initial_cluster.py  checks --initial-cluster
-new_cluster.py      --force-new-cluster
 join.py             gets the list of members from a running cluster
 rosters.py          finds members that joined or moved meanwhile
 offers.py           a received snapshot, until it is accepted
@@ -9,6 +8,7 @@ transfer.py         one snapshot over its own link
 snapshots.py        all transfers of a member
 exchange.py         messages and snapshots of a consensus
 engine.py           a consensus or a shared log, behind one interface
+new_cluster.py      --force-new-cluster
 repair.py           damage and unfinished repairs at a start
 decision.py         how a member starts, as one pure function
 refusals.py         what it says if it does not

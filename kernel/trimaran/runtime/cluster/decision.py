@@ -16,8 +16,8 @@ The others end the start, unless they find the state DAMAGED:
 A Refusal ends it with an error, and changes nothing on disk; refusals.py has the texts. A step can also fail with its own
 error, and a damaged log is refused when it is opened, before any decision.
 
-With --force-new-cluster, a member that has started removes the others. That flag means "use the data that is here", so
-it rules out a repair, and a mark only matters if the state is empty.
+With --force-new-cluster, a member that has started removes the others, unless new_cluster.py refuses. That flag means
+"use the data that is here", so it rules out a repair, and a mark only matters if the state is empty.
 """
 
 from __future__ import annotations
@@ -119,6 +119,7 @@ class Refusal(Enum):
     ANOTHER_MEMBER = auto()
     NAME_TAKEN = auto()
     OUTDATED = auto()
+    NOTHING_TO_FORCE = auto()
 
 
 def decide(facts: Facts, config: NodeConfig) -> Step | Refusal:
@@ -152,6 +153,8 @@ def _without_data(facts: Facts, config: NodeConfig) -> Step | Refusal:
         return Refusal.REPAIR_INTERRUPTED
     if facts.log is not Log.EMPTY and not (asks and facts.file is File.REMOVED):
         return Refusal.LOG_WITHOUT_STATE
+    if config.force_new_cluster and (config.initial_cluster_state == EXISTING or len(config.initial_peer_urls()) > 1):
+        return Refusal.NOTHING_TO_FORCE
     if asks:
         return Step.ASK
     if config.initial_cluster_state == EXISTING:

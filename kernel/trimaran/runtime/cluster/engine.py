@@ -114,8 +114,8 @@ class Engine(Protocol):
     #: What an operator should check when writes do not commit.
     stall_advice: str
 
-    def configure(self, config: NodeConfig, log: Logger) -> NodeConfig:
-        """The configuration without the settings that do not apply."""
+    def configure(self, config: NodeConfig, plugins: Plugins, log: Logger) -> NodeConfig:
+        """The configuration without the settings that do not apply. The stores are not open yet."""
         ...
 
     def start(self, resources: Resources, nursery: trio.Nursery) -> AbstractAsyncContextManager[Member]: ...

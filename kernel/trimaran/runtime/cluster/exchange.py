@@ -176,7 +176,8 @@ class Exchange:
         return self._member.machine.applied_index, self._consensus.last_index
 
     def roster(self) -> bytes:
-        return encode_roster(self.members, self.cluster_version, self._member.machine.applied_index)
+        member = self._member
+        return encode_roster(self.members, self.cluster_version, member.machine.applied_index, member.order.leader)
 
     def decode(self, data: bytes) -> Message | PeerRpc:
         return decode_peer_message(data, self._consensus.decode)

@@ -113,7 +113,7 @@ class Findings:
             return ""
         if self.facts().state is not State.EMPTY:
             return openers.state_backend
-        return openers.log_backend
+        return "" if self.facts().log is Log.EMPTY else openers.log_backend
 
     def error(self, refusal: Refusal) -> Exception:
         kind, text = REFUSALS[refusal]

@@ -39,6 +39,8 @@ class Roster(NamedTuple):
     version: Version
     #: The sender's applied index. Releases before 0.6.1 do not send it.
     applied: int | None = None
+    #: The sender's leader; 0 if it has none, or runs a release before 0.7.
+    leader: int = 0
 
 
 class Place(NamedTuple):
@@ -48,10 +50,10 @@ class Place(NamedTuple):
     roster: Roster
 
 
-def encode_roster(members: Membership, version: Version, applied: int | None = None) -> bytes:
+def encode_roster(members: Membership, version: Version, applied: int | None = None, leader: int = 0) -> bytes:
     listed = pb.MemberListResponse(members=[member.whole() for member in members.all()])
     if applied is not None:
-        listed.header.revision = applied  # earlier releases ignore the header
+        listed.header.revision, listed.header.member_id = applied, leader  # earlier releases ignore the header
     return _CLUSTER.pack(members.cluster_id, *version) + listed.SerializeToString()
 
 
@@ -63,7 +65,8 @@ def decode_roster(data: bytes) -> Roster:
     except (error, DecodeError) as exc:
         raise ValueError(f"a roster of {len(data)} bytes cannot be decoded: {exc}") from exc
     applied = listed.header.revision if listed.HasField("header") else None
-    return Roster(cluster, [member_info(member) for member in listed.members], Version(*version), applied)
+    members = [member_info(member) for member in listed.members]
+    return Roster(cluster, members, Version(*version), applied, listed.header.member_id)
 
 
 def newest_roster(known: Roster, others: Sequence[Roster]) -> Roster:

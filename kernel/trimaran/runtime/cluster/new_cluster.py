@@ -4,30 +4,175 @@ All entries of the log stay. Entries that remove the other members are added aft
 committed. So a normal replay of the log results in a cluster of one, also after a crash in the middle. etcd drops
 entries that are not known to be committed. But a follower learns of a commit later than a client may, and an
 unacknowledged request may have been applied anyway.
+
+The flag is easily forgotten in a service's settings. So it is refused while the other members work, and the file `forced`
+records that it has been used. Only a copy of a member, which the others do not dial, may be forced beside them.
 Source: etcd server/etcdserver/raft.go restartAsStandaloneNode (behaviour).
 """
 
 from __future__ import annotations
 
-from trimaran.hooks.storage import LogContents, LogStore
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
+from functools import partial
+from pathlib import Path
+from typing import Final
+from urllib.parse import urlsplit
+
+import trio
+
+from trimaran.api import messages as pb
+from trimaran.disk.fsync import replace_file
+from trimaran.hooks.log import QuietLog
+from trimaran.hooks.storage import LogContents, LogStore, StorageError
+from trimaran.hooks.transport import LinkError, canonical
 from trimaran.order import ConfChange, ConfChangeKind, Entry, EntryKind
+from trimaran.runtime.base.config import DEFAULT_PEER_URL, ConfigError, NodeConfig
+from trimaran.runtime.cluster.engine import Resources
+from trimaran.runtime.cluster.join import Roster, ask_each_member
+from trimaran.runtime.links.greeting import Greeting, OutdatedError, Purpose, RemovedError
+from trimaran.state.auth import MEMBER
+from trimaran.state.cluster_version import decode_step
+from trimaran.state.entry import SINCE, Kind, decode_entry, decode_leader_only, encode_entry, kind_of
 from trimaran.state.machine import Machine
-from trimaran.state.membership import ChangeKind, MemberChange, MemberInfo, decode_change
+from trimaran.state.membership import ChangeKind, MemberChange, MemberInfo, decode_change, forced_out_name
+from trimaran.state.version import Version
+
+_FILE: Final = "forced"
+#: How long the other members have to respond, at least.
+_ASK_S: Final = 3.0
+_LOOPBACK: Final = ("127.0.0.1", "localhost", "::1")
+_ADVICE: Final = "restart without --force-new-cluster, then `member add`"
 
 
-def alone(log: LogStore, contents: LogContents, machine: Machine, own: int) -> LogContents:
-    """Append the removals to the log, durably. Blocks. Returns the log's new contents."""
-    kept = contents.entries
-    last = contents.start_index + len(kept)
-    others, learner = _members_at(machine, kept, own)
-    changes = [(ConfChangeKind.REMOVE, MemberChange(ChangeKind.REMOVE, 0, member)) for member in others]
-    if learner is not None:
-        changes.insert(0, (ConfChangeKind.ADD_VOTER, MemberChange(ChangeKind.PROMOTE, 0, learner)))
-    term = kept[-1].term if kept else contents.start_term
-    added = [
-        Entry(term, last + at, EntryKind.CONFIG, ConfChange(((kind, change.member.id),), change.encode()).encode())
-        for at, (kind, change) in enumerate(changes, 1)
+async def force(resources: Resources, contents: LogContents, machine: Machine, own_id: int) -> LogContents:
+    """Returns the log's new contents. Raises ConfigError, with nothing changed, or StorageError."""
+    config, stores, log = resources.config, resources.stores, resources.host.log
+    others, own = _members_at(machine, contents.entries, own_id)
+    mark, name = config.data_dir / _FILE, f"member {own_id:x}\ncluster {machine.members.cluster_id:x}\n".encode()
+    with _using(mark):  # the file is outdated if the member has rejoined or was restored
+        is_repeated = stores.data_dir is not None and mark.exists() and mark.read_bytes() == name
+    if others and is_repeated:
+        raise ConfigError(
+            f"--force-new-cluster has already been used on this member, which now has {len(others)} other(s): start it "
+            f"without that flag. If they are lost too, delete {mark} and repeat this"
+        )
+    if others and own and (reason := await _sign_of_life(resources, machine, own, others)):
+        raise ConfigError(
+            f"--force-new-cluster is refused, because {reason}: start this member without that flag. To give up the "
+            "others' data, stop them first"
+        )
+    urls = _given_urls(config) if own and not _are_same(_given_urls(config), own.peer_urls) else ()
+    contents = await stores.log_worker.run(partial(alone, stores.log, contents, machine, own_id, urls))
+    if stores.data_dir is not None and not is_repeated:
+        with _using(mark):
+            replace_file(mark, name)
+    if urls:
+        log.warning("peer_urls_replaced", urls=list(urls))
+    log.warning("force_flag_ignored" if is_repeated else "cluster_forced", member=f"{own_id:x}", next_step=_ADVICE)
+    return contents
+
+
+@contextmanager
+def _using(path: Path) -> Iterator[None]:
+    try:
+        yield
+    except OSError as error:
+        raise StorageError(f"{path} cannot be used: {error.strerror or error}") from error
+
+
+def _given_urls(config: NodeConfig) -> Sequence[str]:
+    """The advertised peer URLs, unless they are only the default."""
+    urls = config.initial_advertise_peer_urls
+    return () if list(urls) == [DEFAULT_PEER_URL] and DEFAULT_PEER_URL not in config.initial_cluster else urls
+
+
+def _are_same(urls: Sequence[str], others: Sequence[str]) -> bool:
+    return set(map(canonical, urls)) == set(map(canonical, others))
+
+
+async def _sign_of_life(resources: Resources, machine: Machine, own: MemberInfo, others: Sequence[MemberInfo]) -> str:
+    """Why the other members seem to be a working cluster; empty if they do not, or if this is a copy."""
+    peers, cluster = resources.peers, machine.members.cluster_id
+    peers.attach_to(own.id, cluster, [own, *others])
+    within_s, rosters = max(_ASK_S, peers.timeout_s), dict[int, Roster]()
+
+    async def ask(other: MemberInfo) -> None:
+        found = await ask_each_member(peers, other.peer_urls, within_s, QuietLog())
+        rosters.update((other.id, each) for each in found if each.cluster == cluster)
+
+    async with trio.open_nursery() as nursery:
+        for other in others:
+            nursery.start_soon(ask, other)
+    peers.attach_to(own.id, cluster, [own])
+    reason = working(rosters, own.id)
+    known = [each.peer_urls for roster in rosters.values() for each in roster.members if each.id == own.id]
+    may_be_copy = all(_has_moved(resources.config, urls) for urls in known or [own.peer_urls])
+    return "" if not reason or (may_be_copy and not await _is_reached(resources, own, within_s)) else reason
+
+
+def working(rosters: dict[int, Roster], own_id: int) -> str:
+    """`rosters` has the responses of the other members.
+
+    A majority without a leader is electing one, or runs a release that does not report it.
+    """
+    for _, roster in sorted(rosters.items()):
+        voters = {each.id for each in roster.members if not each.is_learner}
+        if roster.leader not in (0, own_id):
+            return f"the other members have a leader, {roster.leader:x}"
+        if 2 * len(voters & rosters.keys()) > len(voters):
+            return "a majority of the members is running"
+    return ""
+
+
+def _has_moved(config: NodeConfig, known: Sequence[str]) -> bool:
+    """Whether it advertises other URLs, or listens on other ports of the same host. Any other listener may be mapped."""
+    if not _are_same(_given_urls(config) or known, known):
+        return True
+    listening, stored = ([urlsplit(url) for url in each] for each in (config.listen_peer_urls, known))
+    hosts, ports = {*_LOOPBACK, *(each.hostname for each in stored)}, {each.port for each in stored}
+    return all(each.hostname in hosts and each.port not in ports for each in listening)
+
+
+async def _is_reached(resources: Resources, own: MemberInfo, within_s: float) -> bool:
+    """Whether a stored URL leads to this process, whose settings may be outdated."""
+    peers, nonce, senders = resources.peers, resources.random.getrandbits(64) | 1, set[int]()
+    peers.on_dialed = senders.add
+    for url in own.peer_urls:
+        with trio.move_on_after(within_s), suppress(LinkError, RemovedError, OutdatedError):
+            await (await peers.dial(url, Greeting(Purpose.MEMBERS, 0, nonce, 0))).aclose()
+    peers.on_dialed = None
+    return nonce in senders
+
+
+def _entries(
+    own: MemberInfo | None, others: Sequence[MemberInfo], urls: Sequence[str], version: Version
+) -> list[tuple[EntryKind, bytes]]:
+    changes = [(ConfChangeKind.REMOVE, MemberChange(ChangeKind.REMOVE, 0, each)) for each in others]
+    if own and own.is_learner:
+        changes.insert(0, (ConfChangeKind.ADD_VOTER, MemberChange(ChangeKind.PROMOTE, 0, own)))
+    # The bans come first, so that no member is told of its removal without the reason.
+    bans = [pb.BanRequest(name=forced_out_name(each.id)) for each in others if version >= SINCE[Kind.BAN]]
+    updates = [pb.MemberUpdateRequest(ID=own.id, peerURLs=urls)] if own and urls else []
+    return [
+        *(_request(Kind.BAN, each.SerializeToString()) for each in bans),
+        *((EntryKind.CONFIG, ConfChange(((kind, each.member.id),), each.encode()).encode()) for kind, each in changes),
+        *(_request(Kind.MEMBER_UPDATE, each.SerializeToString()) for each in updates),
     ]
+
+
+def _request(kind: Kind, body: bytes) -> tuple[EntryKind, bytes]:
+    return EntryKind.NORMAL, encode_entry(kind, 0, body, auth_revision=MEMBER.revision)
+
+
+def alone(log: LogStore, contents: LogContents, machine: Machine, own: int, urls: Sequence[str] = ()) -> LogContents:
+    """Append the removals and any new peer URLs to the log, durably. Blocks. Returns the log's new contents."""
+    kept = contents.entries
+    others, own_info = _members_at(machine, kept, own)
+    entries = _entries(own_info, others, urls, _version_at(machine, kept))
+    last = contents.start_index + len(kept)
+    term = kept[-1].term if kept else contents.start_term
+    added = [Entry(term, last + at, kind, data) for at, (kind, data) in enumerate(entries, 1)]
     hard_state = contents.hard_state._replace(commit=last + len(added))
     if hard_state == contents.hard_state:
         return contents
@@ -35,8 +180,21 @@ def alone(log: LogStore, contents: LogContents, machine: Machine, own: int) -> L
     return contents._replace(hard_state=hard_state, entries=[*kept, *added])
 
 
+def _version_at(machine: Machine, entries: list[Entry]) -> Version:
+    version = machine.version.current
+    for entry in entries:
+        is_request = entry.index > machine.applied_index and entry.kind is EntryKind.NORMAL
+        if is_request and kind_of(entry.data) in (Kind.CLUSTER_VERSION, Kind.LEADER_ONLY):
+            request = decode_entry(entry.data)
+            is_wrapped = request.kind is Kind.LEADER_ONLY
+            kind, body = decode_leader_only(request.body)[2:] if is_wrapped else (request.kind, request.body)
+            if kind is Kind.CLUSTER_VERSION and (step := decode_step(body)).before == version:
+                version = step.after
+    return version
+
+
 def _members_at(machine: Machine, entries: list[Entry], own: int) -> tuple[list[MemberInfo], MemberInfo | None]:
-    """The other members after `entries`, by id; and this member, if it is a learner then."""
+    """The other members after `entries`, by id; and this member."""
     members = {member.id: member for member in machine.members.all()}
     for entry in entries:
         if entry.index <= machine.applied_index or entry.kind is not EntryKind.CONFIG:
@@ -47,8 +205,10 @@ def _members_at(machine: Machine, entries: list[Entry], own: int) -> tuple[list[
         change = decode_change(context)
         if change.kind is ChangeKind.REMOVE:
             members.pop(change.member.id, None)
+        elif change.kind is ChangeKind.PROMOTE and change.member.id in members:
+            members[change.member.id] = members[change.member.id]._replace(is_learner=False)
         else:
             learner = change.kind is ChangeKind.ADD_LEARNER
             members[change.member.id] = change.member._replace(is_learner=learner)
     own_info = members.pop(own, None)
-    return [members[id] for id in sorted(members)], own_info if own_info is not None and own_info.is_learner else None
+    return [members[id] for id in sorted(members)], own_info

@@ -43,6 +43,10 @@ REFUSALS: Final[dict[Refusal, tuple[type[Exception], str]]] = {
         "--initial-cluster-state existing. If the data is lost, replace the member or restore a snapshot "
         "(docs/disaster-recovery.md). For a new cluster, use another --data-dir",
     ),
+    Refusal.NOTHING_TO_FORCE: (
+        ConfigError,
+        "{dir} has no data, so --force-new-cluster would remove the members that have it: start without that flag",
+    ),
     Refusal.FILE_DELETED: (
         StorageForeignError,
         "{dir}/member is missing, but the data is still there: unlike in etcd, deleting `member` does not reset "

@@ -12,13 +12,13 @@ from functools import partial
 
 import trio
 
-from trimaran.hooks.loader import make_options
+from trimaran.hooks.loader import Plugins, make_options
 from trimaran.hooks.log import Logger
 from trimaran.hooks.order import ConsensusOptions
 from trimaran.hooks.storage import LogContents, StateStore, StorageCorruptError, StorageError, StorageForeignError
 from trimaran.member.member import Member
 from trimaran.member.parts.replication import Replication
-from trimaran.order import Consensus, Order
+from trimaran.order import Consensus, EntryKind, Order
 from trimaran.runtime.base.config import NEW, ConfigError, NodeConfig
 from trimaran.runtime.cluster.decision import File, Listing, Mark, Refusal, Step, decide
 from trimaran.runtime.cluster.engine import EngineOwner, Resources
@@ -26,7 +26,7 @@ from trimaran.runtime.cluster.exchange import Exchange
 from trimaran.runtime.cluster.findings import Findings
 from trimaran.runtime.cluster.initial_cluster import checked_initial_cluster
 from trimaran.runtime.cluster.join import Place, ask_each_member, find_place, missing_data
-from trimaran.runtime.cluster.new_cluster import alone
+from trimaran.runtime.cluster.new_cluster import force
 from trimaran.runtime.cluster.repair import end_repair, load_log, mismatch, read_log
 from trimaran.runtime.links.peers import Peers
 from trimaran.runtime.storage.identity import Identity, new_incarnation, write_identity
@@ -43,7 +43,6 @@ _LOADED_BYTES_MAX = 64 * 1024 * 1024
 _ASK_S = 2.0
 #: A single member truncates its log at the start if it has more applied bytes than this: less is not worth two syncs.
 _APPLIED_BYTES_MAX = 1024 * 1024
-_FORCED_ADVICE = "restart without --force-new-cluster, then `member add`"
 
 
 class ConsensusEngine:
@@ -52,7 +51,7 @@ class ConsensusEngine:
     stores_data = True
     stall_advice = "check the disks and the links between members"
 
-    def configure(self, config: NodeConfig, log: Logger) -> NodeConfig:  # noqa: ARG002
+    def configure(self, config: NodeConfig, plugins: Plugins, log: Logger) -> NodeConfig:  # noqa: ARG002
         return config
 
     @asynccontextmanager
@@ -121,11 +120,13 @@ class ConsensusEngine:
                 else await _found(config, stores, peers, machine, log)
             )
         if config.force_new_cluster:
-            contents = await stores.log_worker.run(partial(alone, stores.log, contents, machine, own_id))
-            _remember(
-                stores, Identity(own_id, machine.members.cluster_id), peers.incarnation
-            )  # clears a mark of removal
-            log.warning("cluster_forced", member=f"{own_id:x}", next_step=_FORCED_ADVICE)
+            if place:
+                raise found.error(Refusal.NOTHING_TO_FORCE)
+            contents = await force(resources, contents, machine, own_id)
+            identity = Identity(own_id, machine.members.cluster_id)
+            _remember(stores, identity, peers.incarnation)  # clears a mark of removal
+        elif step is Step.SERVE:
+            _warn_if_ignored(config, machine, contents, log)
         if machine.conf_state.members() == (own_id,):
             contents = await _truncate_applied(contents, machine, stores)
         self._consensus = _open_consensus(resources, own_id, contents, machine)
@@ -162,6 +163,18 @@ class ConsensusEngine:
         worker = resources.stores.snapshot_worker
         self._exchange = Exchange(node, self._consensus, resources.peers, store_work, worker, resources.send_state)
         return self._exchange
+
+
+def _warn_if_ignored(config: NodeConfig, machine: Machine, contents: LogContents, log: Logger) -> None:
+    """A member that has removed others, or is adding one, has good reason to list them."""
+    is_changing = any(each.kind is EntryKind.CONFIG for each in contents.entries)
+    listed = config.initial_peer_urls()
+    if len(machine.members) == 1 < len(listed) and not (machine.members.removed() or is_changing):
+        log.warning(
+            "initial_cluster_ignored",
+            reason=f"--initial-cluster lists {', '.join(listed)}, but this member's data is that of a cluster of one",
+            next_step="keep one member's data, and add the others to it with empty directories (docs/clusters.md)",
+        )
 
 
 def _open_consensus(resources: Resources, own_id: int, contents: LogContents, machine: Machine) -> Consensus:

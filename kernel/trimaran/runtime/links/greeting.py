@@ -18,6 +18,9 @@ from trimaran.state.version import VERSIONS, Version
 #: First byte of a greeting. It is increased when members of two versions cannot communicate.
 PROTOCOL_VERSION = 1
 
+#: Ends the response REMOVED if the member may have writes that the cluster lacks. It is part of the protocol.
+BY_FORCE = " by --force-new-cluster"
+
 _HEAD = Struct(">BBQQQHHH")
 #: Follows the head since version 3.7.1.
 _INCARNATION = Struct(">Q")
@@ -139,7 +142,8 @@ def check_greeting(
             )
         return GreetingResult.REFUSED, reason
     if members.is_removed(greeting.sender):
-        return GreetingResult.REMOVED, f"member {greeting.sender:x} has been permanently removed from the cluster"
+        how = BY_FORCE if members.was_forced_out(greeting.sender) else ""
+        return GreetingResult.REMOVED, f"member {greeting.sender:x} has been permanently removed from the cluster{how}"
     if greeting.to != own:
         return GreetingResult.REFUSED, f"member ID mismatch: the sender dialed {greeting.to:x}, but reached {own:x}"
     if greeting.sender in (0, own):

@@ -31,6 +31,8 @@ _NO_DATA = (
 )
 REPLACED = f"was replaced, but {_NO_DATA}. To keep the data, put the old file back, or delete this one for instructions"
 _REMOVED = "removed yes"
+#: With _REMOVED, until its data has been moved aside.
+_FORCED_OUT = "forced-out yes"
 #: Until the first start of a restored directory.
 _RESTORED = "restored yes"
 
@@ -65,16 +67,21 @@ def read_incarnation(data_dir: Path) -> int:
     return _read(data_dir)[1]
 
 
-def mark_removed(data_dir: Path) -> None:
+def mark_removed(data_dir: Path, *, by_force: bool = False) -> None:
     """Record that the cluster has removed this member, which its own log may never show. Raises OSError."""
     identity, incarnation = _read(data_dir)
     if identity is not None:
-        write_identity(data_dir, identity, incarnation, removed=True)
+        write_identity(data_dir, identity, incarnation, removed=True, by_force=by_force or is_forced_out(data_dir))
 
 
 def is_marked_removed(data_dir: Path) -> bool:
     """The file must exist."""
     return _REMOVED in _lines(data_dir)
+
+
+def is_forced_out(data_dir: Path) -> bool:
+    """The file must exist."""
+    return _FORCED_OUT in _lines(data_dir)
 
 
 def is_marked_restored(data_dir: Path) -> bool:
@@ -114,11 +121,18 @@ def _read(data_dir: Path) -> tuple[Identity | None, int]:
 
 
 def write_identity(
-    data_dir: Path, identity: Identity, incarnation: int = 0, *, removed: bool = False, restored: bool = False
+    data_dir: Path,
+    identity: Identity,
+    incarnation: int = 0,
+    *,
+    removed: bool = False,
+    restored: bool = False,
+    by_force: bool = False,
 ) -> None:
     """Durable on return. Raises OSError."""
     lines = [f"member {identity.member:x}", f"cluster {identity.cluster:x}"]
     lines += [f"incarnation {incarnation:x}"] * bool(incarnation) + [_REMOVED] * removed + [_RESTORED] * restored
+    lines += [_FORCED_OUT] * by_force
     replace_file(data_dir / _FILE, "".join(f"{line}\n" for line in lines).encode())
     with suppress(FileNotFoundError):
         os.utime(data_dir / LOCK)  # tells `warn_if_replaced` that the member wrote it

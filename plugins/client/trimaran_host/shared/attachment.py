@@ -6,6 +6,7 @@ Invariant: a program that has had a store never creates an empty one in its plac
 from __future__ import annotations
 
 import os
+from contextlib import suppress
 from math import inf
 from typing import Final
 
@@ -14,18 +15,21 @@ import anyio
 from trimaran.disk.datadir import is_open_here
 from trimaran.failures import StartupError
 from trimaran.hooks.storage import StorageError
+from trimaran_client.file_locks import is_locked
 from trimaran_client.log_relay import LOG
 from trimaran_client.remote.endpoint import ServerEndpoint, parse_endpoint
 from trimaran_client.remote.failures import DialFailed
 from trimaran_client.remote.retrying import Backoff
 from trimaran_client.remote.visits import Visits
 from trimaran_client.system import SYSTEM
+from trimaran_client.tasks import Tasks
 from trimaran_host.shared import decision
 from trimaran_host.shared.decision import Process, Role, Step, Store
 from trimaran_host.shared.differences import conflict, log_standing
 from trimaran_host.shared.launch import EXIT_S, launch, leave
+from trimaran_host.shared.notices import NoticeReader
 from trimaran_host.shared.participant import POLL_S, Participant
-from trimaran_host.shared.plan import Plan
+from trimaran_host.shared.plan import DefaultTimeout, Plan
 from trimaran_host.shared.restarts import Restarts
 from trimaran_host.shared.run_directory import ClientFile, RunDirectory
 from trimaran_host.shared.terms import Standing, StoreConflictError, Terms
@@ -42,7 +46,7 @@ class Attachment(Participant):
 
     def __init__(self, plan: Plan, parent: Attachment | None = None) -> None:
         super().__init__(RunDirectory(plan.data_dir), plan.terms)
-        self.plan = plan
+        self.plan, self.notices = plan, NoticeReader(self.run)
         self._visits, self._restarts = Visits(), Restarts()
         self._backoff, self._successor_at = Backoff(SYSTEM.random, *_SUCCESSOR_RETRY_S), -inf
         #: Whether a host has served it, and the content of `host.lock` when it last looked.
@@ -58,22 +62,34 @@ class Attachment(Participant):
     async def join(self, timeout_s: float | None) -> ClientFile:
         """Wait until the store is served. Raises a StartupError, or TimeoutError."""
         obstacle: Exception | None = None
-        with self.run.explained(), anyio.move_on_after(timeout_s):
-            while True:
-                earlier, obstacle = obstacle, None
-                if (obstacle := await self._find_host()) is None:
-                    return self.file
-                if obstacle is self.me.error or is_open_here(self.run.data_dir):
-                    raise obstacle
-                if earlier is None:
-                    LOG.warning("waiting for the store: %s", obstacle)
-                await anyio.sleep(POLL_S)
+        with self.run.explained(), anyio.move_on_after(timeout_s) as limit:
+            async with Tasks() as tasks:
+                tasks.start_soon(self._wait_with_member, limit, timeout_s)
+                while True:
+                    earlier, obstacle = obstacle, None
+                    if (obstacle := await self._find_host()) is None:
+                        return self.file
+                    if obstacle is self.me.error or is_open_here(self.run.data_dir):
+                        raise obstacle
+                    if earlier is None:
+                        LOG.warning("waiting for the store: %s", obstacle)
+                    await anyio.sleep(POLL_S)
         if self._was_served:  # its successor is taking over, and its calls wait for that
             return self.file
         raise obstacle or TimeoutError(
             f"{self.run.data_dir} was not ready within {timeout_s:g} s (open_timeout_s): its host may be loading, "
             f"waiting for its cluster, paused, or on another machine; see {self.run.log}"
         )
+
+    async def _wait_with_member(self, limit: anyio.CancelScope, timeout_s: float | None) -> None:
+        """While the host of a cluster's member runs, log its warnings, and suspend the default timeout."""
+        while True:
+            await anyio.sleep(_PENDING_POLL_S)
+            with suppress(OSError):  # joining reports it
+                if has_member := is_locked(self.run.member_lock):
+                    self.notices.log_new()
+                if isinstance(timeout_s, DefaultTimeout):
+                    limit.deadline = inf if has_member else min(limit.deadline, anyio.current_time() + timeout_s)
 
     async def before_dial(self, endpoint: ServerEndpoint) -> None:
         """Waits while a host starts. Raises DialFailed if none can."""
@@ -102,9 +118,10 @@ class Attachment(Participant):
                 LOG.error("the pending change to %s cannot take effect: %s", self.run.data_dir, error)
                 await anyio.sleep(self._backoff.next_s())
 
-    async def leave(self, timeout_s: float = EXIT_S) -> None:
+    async def leave(self, timeout_s: float = EXIT_S, *, is_closed: bool = True) -> None:
+        """A container ends with its first process, so that one always waits for its host to stop in order."""
         self._visits.close()
-        await leave(self, Role.LEAVING_PROGRAM, timeout_s)
+        await leave(self, Role.LEAVING_PROGRAM if is_closed or os.getpid() == 1 else Role.EXITING_PROGRAM, timeout_s)
 
     async def _find_host(self) -> Exception | None:
         """None once the store is served; otherwise why it is not. Raises the error of a failed start."""
@@ -138,7 +155,7 @@ class Attachment(Participant):
             LOG.error("the store has no host: %s", error)
 
     def with_own_state(self, me: Process) -> Process:
-        if me.role is Role.LEAVING_PROGRAM:
+        if me.role in (Role.LEAVING_PROGRAM, Role.EXITING_PROGRAM):
             return me
         if error := self._check_store(me) or self._check_terms():
             return me._replace(error=error)

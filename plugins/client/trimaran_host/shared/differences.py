@@ -20,7 +20,7 @@ from trimaran_host.shared.terms import (
     StoreConflictError,
     Terms,
     Waived,
-    hash_of,
+    is_same,
 )
 from trimaran_settings.backup_mark import is_unrelated_to_backup
 from trimaran_settings.protections import BACKUP, BACKUP_KEY, forget_command
@@ -61,9 +61,7 @@ def differences(own: Terms, running: Terms, named: Collection[str] = (), waived:
         is_repeated = name.startswith(PLUGIN) and any(
             each.startswith(("the default", "<hash")) for each in (there, here)
         )
-        # The path in a secret option is hashed until its file exists, but never by release 0.6.
-        is_same = here in (there, hash_of(repr(there))) or there == hash_of(repr(here))
-        if not (is_same or is_repeated):
+        if not (is_same(here, there) or is_repeated):
             is_unsafe = bool(_UNSAFE.fullmatch(name)) or (name == "tasks.backup.key_file" and needs_same_key)
             found.append(Difference(name, there, here, is_unsafe and not _are_copies(there, here)))
     return found

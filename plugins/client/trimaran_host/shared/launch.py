@@ -31,6 +31,7 @@ from trimaran_host.shared.earlier_releases import PROTOCOL
 from trimaran_host.shared.participant import Participant
 from trimaran_host.shared.plan import Plan
 from trimaran_host.shared.run_directory import RunDirectory
+from trimaran_host.shared.terms import Terms
 
 _BOOTSTRAP: Final = (
     "import os; os.fork() and os._exit(0); import gc, pickle, sys; gc.disable(); "
@@ -95,14 +96,29 @@ async def leave(client: Participant, role: Role, timeout_s: float = EXIT_S) -> N
     """Close the client's entry. If it was the last, wait for the host to exit, even if this task is cancelled."""
     has_joined = client.file.is_in_place()
     client.close()
+    if has_joined:
+        await _wait_for_exit(client, role, timeout_s)
+
+
+async def dismiss_host(data_dir: Path) -> None:
+    """Before a process locks a data directory: end a member that is only waiting for its next client there."""
+    if run := _run_of_member(data_dir):
+        await _wait_for_exit(Participant(run, Terms(trimaran.__version__, {})), Role.LEAVING_PROGRAM, EXIT_S)
+
+
+def _run_of_member(data_dir: Path) -> RunDirectory | None:
+    run = RunDirectory(Path(os.path.realpath(data_dir)))
+    return run if run.data_dir not in HOSTED and os.path.exists(run.member_lock) else None
+
+
+async def _wait_for_exit(process: Participant, role: Role, timeout_s: float) -> None:
     try:
-        if has_joined:
-            with anyio.move_on_after(timeout_s, shield=True) as waiting:
-                await client.next_step(role, _EXIT_POLL_S)
-            if waiting.cancelled_caught:
-                raise TimeoutError(f"it has not exited within {timeout_s:g} s")
+        with anyio.move_on_after(timeout_s, shield=True) as waiting:
+            await process.next_step(role, _EXIT_POLL_S)
+        if waiting.cancelled_caught:
+            raise TimeoutError(f"it has not exited within {timeout_s:g} s")
     except (OSError, StartupError) as error:
-        LOG.warning("the host of %s may still be running: %s", client.run.data_dir, error)
+        LOG.warning("the host of %s may still be running: %s", process.run.data_dir, error)
 
 
 def _spawn(plan: Plan, run: RunDirectory, lock: LockFile, stdin: socket.socket) -> subprocess.Popen[bytes]:

@@ -9,7 +9,7 @@ import logging
 import os
 import threading
 from collections.abc import Mapping
-from datetime import date
+from datetime import datetime
 from typing import Any, Final
 
 import anyio
@@ -28,6 +28,12 @@ PASSING: Final = frozenset({
     "sign_ins_delayed", "slow_disk", "slow_network", "slow_request", "slow_turn", "snapshot_not_sent",
     "state_cache_discarded", "task_stalled", "tls_failed", "waiting_for_majority", "writes_stalled",
 })  # fmt: skip
+#: The kinds that describe a present condition of some members, with the event that ends it. Each occurrence is passed on.
+_ENDED_BY: Final = {
+    **dict.fromkeys(("member_up", "member_gone"), "member_down"),
+    **dict.fromkeys(("joining", "bootstrapped"), "waiting_to_join"),
+    "members_reached": "waiting_for_members",
+}
 #: A plugin may put a changing value into the name of an event.
 _KINDS_MAX: Final = 100
 _POLL_S: Final = 2.0
@@ -38,10 +44,15 @@ class NoticeLog:
 
     def __init__(self, log: Logger, run: RunDirectory, member: str, level: int) -> None:
         self._log, self._run, self._member, self._level = log, run, member, level
-        self.debug, self.info = log.debug, log.info
+        self.debug = log.debug
         self._lines: dict[str, str] = {}
         self._lock = threading.Lock()
         run.remove(run.path / _FILE)
+
+    def info(self, event: str, **values: Any) -> None:
+        self._log.info(event, **values)
+        if (kind := _kind(_ENDED_BY.get(event, ""), values)) in self._lines:
+            self._write(kind, None)
 
     def warning(self, event: str, **values: Any) -> None:
         self._log.warning(event, **values)
@@ -52,19 +63,28 @@ class NoticeLog:
         self._note(logging.ERROR, event, values)
 
     def _note(self, level: int, event: str, values: Mapping[str, Any]) -> None:
-        ending, fresh = f" (on {date.fromtimestamp(SYSTEM.unix_time())})\n", self._run.path / f"{_FILE}.new"
-        if level < self._level or event in PASSING or self._lines.get(event, "").endswith(ending):
-            return
-        shown = " ".join(f"{name}={value}".partition("\n")[0] for name, value in values.items())
+        kind, now = _kind(event, values), datetime.fromtimestamp(SYSTEM.unix_time()).astimezone()
+        ending = f" (on {now:%Y-%m-%d at %H:%M:%S})\n" if event in _ENDED_BY.values() else f" (on {now.date()})\n"
+        if level >= self._level and event not in PASSING and not self._lines.get(kind, "").endswith(ending):
+            shown = " ".join(f"{name}={value}".partition("\n")[0] for name, value in values.items())
+            self._write(kind, f"{self._member}: {event} {shown}{ending}")
+
+    def _write(self, kind: str, line: str | None) -> None:
+        fresh = self._run.path / f"{_FILE}.new"
         with self._lock:
-            lines = dict([*self._lines.items()][-_KINDS_MAX:]) | {event: f"{self._member}: {event} {shown}{ending}"}
+            lines = {each: text for each, text in [*self._lines.items()][-_KINDS_MAX:] if each != kind}
+            lines |= {kind: line} if line else {}
             try:
                 with self._run.open(fresh, os.O_TRUNC) as file:
                     os.write(file.fileno(), "".join(lines.values()).encode(errors="replace"))
                 self._run.rename(fresh, self._run.path / _FILE)
                 self._lines = lines
             except OSError as error:
-                self._log.warning("sharing_failed", reason=f"{event} was not passed to the clients: {error}")
+                self._log.warning("sharing_failed", reason=f"{kind} was not passed to the clients: {error}")
+
+
+def _kind(event: str, values: Mapping[str, Any]) -> str:
+    return f"{event} {values.get('peer')}" if event == "member_down" else event
 
 
 class NoticeReader:

@@ -10,6 +10,8 @@ from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Final, Unpack
 
 import trimaran
+from trimaran.failures import StartupError
+from trimaran_client.closed import LEFT_OPEN
 from trimaran_client.durations import seconds
 from trimaran_client.log_relay import LOG
 from trimaran_client.loop_clock import keep_loop_running
@@ -18,7 +20,6 @@ from trimaran_client.remote.endpoint import parse_endpoint
 from trimaran_client.timeouts import GRACE_S, TIMEOUT_S
 from trimaran_host.shared.attachment import Attachment
 from trimaran_host.shared.launch import HOSTED
-from trimaran_host.shared.notices import NoticeReader
 from trimaran_host.shared.plan import OPEN_TIMEOUT_S, Plan, make_plan
 from trimaran_host.shared.read_cache import cache_reads
 from trimaran_host.shared.run_directory import RunDirectory
@@ -46,7 +47,7 @@ def open_store(
     Args:
         location: a data directory; a member's configuration file; or the URLs of a remote cluster, separated by commas.
         timeout_s: the time limit for one call; None for no limit.
-        open_timeout_s: how long opening waits for the node; None for no limit.
+        open_timeout_s: how long opening waits for the node; None for no limit. By default, a cluster's member has none.
         client_options: further arguments of `connect`, such as `user` or `ca_file`.
         settings: those of `open_node`. If other processes use different ones, these take effect once they have left.
 
@@ -85,7 +86,6 @@ class _SharedStore(connect):
         self._endpoints = [parse_endpoint(str(plan.data_dir))]  # directly, because it may contain a comma
         self._attachment = Attachment(plan)
         self._run = RunDirectory(plan.data_dir)
-        self._notices = NoticeReader(self._run)
         self._open_timeout_s = open_timeout_s
 
     async def __aenter__(self) -> RemoteClient:
@@ -98,13 +98,13 @@ class _SharedStore(connect):
             file = await self._attachment.join(self._open_timeout_s)
             client = await super().__aenter__()
         except BaseException as error:
-            await self._attachment.leave(GRACE_S)
+            await self._attachment.leave(GRACE_S, is_closed=isinstance(error, StartupError))
             if isinstance(error, TimeoutError):  # the host may have given the reason
-                self._notices.log_new()
+                self._attachment.notices.log_new()
             raise
         self._renewals.own = file
-        self._notices.log_new()
-        self._caller.tasks.start_soon(self._notices.follow)
+        self._attachment.notices.log_new()
+        self._caller.tasks.start_soon(self._attachment.notices.follow)
         self._caller.tasks.start_soon(self._attachment.apply_pending)
         if not (
             self._caller.tokens.has_user or self._caller.metadata(require_leader=False)
@@ -117,5 +117,5 @@ class _SharedStore(connect):
             await super().__aexit__()
         finally:
             if not self._reopening.owner.is_ancestor:
-                await self._attachment.leave()
-                self._notices.log_new()
+                await self._attachment.leave(is_closed=not LEFT_OPEN.get())
+                self._attachment.notices.log_new()

@@ -5,6 +5,7 @@ A step that changes who uses or hosts the store is decided again under `join.loc
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextlib import ExitStack
 from typing import Final
 
@@ -18,7 +19,7 @@ from trimaran_host.shared.terms import Terms
 
 POLL_S: Final = 0.02
 _UNDER_LOCK: Final = (Step.JOIN, Step.LAUNCH, Step.SUCCEED, Step.EXIT)
-_LEAVING: Final = (Role.LEAVING_PROGRAM, Role.LEAVING_COMMAND)
+_LEAVING: Final = (Role.LEAVING_PROGRAM, Role.EXITING_PROGRAM, Role.LEAVING_COMMAND)
 #: A longer gap between two observations was a pause of this process, during which anything may have happened.
 _GAP_S_MAX: Final = 2.0
 
@@ -31,6 +32,9 @@ class Participant:
         self.file = ClientFile()
         #: After LAUNCH or SUCCEED, the caller takes this: the lock for the new host, or the file of the replaced one.
         self.lock: LockFile | None = None
+        #: Whether it hosts a cluster's member, and then `member.lock` until it decides to exit.
+        self.is_member: Callable[[], bool] = lambda: False
+        self.member_lock: LockFile | None = None
         #: What the last step was decided from.
         self.facts, self.me = Facts(), Process(Role.PROGRAM, terms, has_entry=False)
         #: The terms in force when it was last a client, and whether they have ever been its own.
@@ -96,14 +100,18 @@ class Participant:
     def _waited_s(self) -> float:
         facts, now = self.facts, SYSTEM.monotonic()
         is_down = not facts.is_served and (bool(facts.failure) or not facts.has_host)
-        situation = (facts.terms, facts.is_served, is_down, facts.is_in_use)
+        situation = (facts.terms, facts.is_served, is_down, facts.is_in_use, bool(facts.clients))
         waited_s = self.me.waited_s + min(now - self._seen_at, _GAP_S_MAX) if situation == self._situation else 0.0
         self._situation, self._seen_at = situation, now
         return waited_s
 
     def _act(self, step: Step) -> Step:
         run, role = self.run, self.me.role
-        if step is Step.JOIN:
+        if role is Role.HOST:
+            self._linger(step)
+        if role is Role.LEAVING_PROGRAM:
+            self._dismiss_host()
+        elif step is Step.JOIN:
             self._join()
         elif step is Step.REFUSE:
             self.release()
@@ -117,10 +125,24 @@ class Participant:
             if role is Role.SERVER:
                 run.write_terms(self.terms)
         elif step is Step.WAIT and role is Role.PROGRAM and not self.me.has_entry:
-            self.lock = self.lock or run.try_lock(run.next_lock)  # tells a host for commands to exit
+            self.lock = self.lock or run.try_lock(run.next_lock)  # tells a host without clients to exit
         elif step is Step.WAIT and role in (Role.PROGRAM, Role.COMMAND) and self.facts.has_host:
             run.request_socket()
         return step
+
+    def _linger(self, step: Step) -> None:
+        is_staying = step is Step.WAIT and self.is_member()
+        if is_staying and self.facts.clients:
+            self.member_lock = self.member_lock or self.run.try_lock(self.run.member_lock)
+        elif not is_staying and self.member_lock:
+            self.member_lock.close()
+            self.member_lock = None
+
+    def _dismiss_host(self) -> None:
+        if self.facts.store is Store.LINGERING:
+            self.lock = self.lock or self.run.try_lock(self.run.next_lock)
+        else:
+            self.release()
 
     def _join(self) -> None:
         is_program = self.me.role is Role.PROGRAM

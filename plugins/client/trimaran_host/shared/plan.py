@@ -23,7 +23,12 @@ from trimaran_host.shared.run_directory import RunDirectory
 from trimaran_host.shared.terms import LOG_SETTINGS, PLUGIN_CODE, Terms
 from trimaran_support.locations import expand_home, path_mistake
 
-OPEN_TIMEOUT_S: Final = 30.0
+
+class DefaultTimeout(float):
+    """Unlike a timeout that the caller gives, it does not apply while a cluster's member waits for the others."""
+
+
+OPEN_TIMEOUT_S: Final = DefaultTimeout(30.0)
 _CONFIG_SUFFIXES: Final = (".toml", ".yaml", ".yml")
 
 

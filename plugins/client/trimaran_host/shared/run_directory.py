@@ -4,8 +4,9 @@
     counters    a socket, see counters.py
     wanted      asks the host to create the socket if it is missing
     host.lock   locked by the host, from before its process starts until its node has closed; has its error if it fails
-    next.lock   locked by whoever provides the next host: a successor, or a program that waits for a host to exit
+    next.lock   locked by whoever provides the next host: a successor, or a process that waits for a host to exit
     guest.lock  locked by a host that serves only commands
+    member.lock locked by the host of a cluster's member, until it decides to exit
     join.lock   locked during each step that changes who uses or hosts the store (participant.py)
     terms       see terms.py; replaced only under join.lock
     waived.*    named after terms: protections that they do not provide, such as an optional or forgotten observer
@@ -62,6 +63,7 @@ class RunDirectory:
         self.host_lock = self.path / "host.lock"
         self.next_lock = self.path / "next.lock"
         self.guest_lock = self.path / "guest.lock"
+        self.member_lock = self.path / "member.lock"
         self.join_lock = self.path / "join.lock"
         self.terms = self.path / "terms"
         self.log = self.path / "host.log"
@@ -148,7 +150,8 @@ class RunDirectory:
                 clients.add(path.suffix[1:])
         has_guests = any(is_locked(path) for path in files if path.name.startswith(_GUEST))
         has_next = is_locked(self.next_lock)  # first, because a successor renames it to host.lock
-        return Facts(frozenset(clients), has_guests, is_locked(self.host_lock), has_next, is_locked(self.guest_lock))
+        facts = Facts(frozenset(clients), has_guests, is_locked(self.host_lock), has_next, is_locked(self.guest_lock))
+        return facts._replace(is_lingering=not clients and is_locked(self.member_lock))
 
     def observe(self, *, is_exclusive: bool = False) -> Facts:
         """The data's lock is probed only under `join_lock`, because that would disturb a starting host."""

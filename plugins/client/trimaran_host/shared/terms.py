@@ -28,6 +28,11 @@ def hash_of(text: str) -> str:
     return f"<hash {hashlib.sha256(text.encode(errors='surrogateescape')).hexdigest()[:12]}>"
 
 
+def is_same(one: str | None, other: str | None) -> bool:
+    """The path in a secret option is hashed until its file exists, but never by release 0.6."""
+    return one in (other, hash_of(repr(other))) or other == hash_of(repr(one))
+
+
 class StoreConflictError(StartupError):
     """Other processes have the store open with other storage, encryption or access control."""
 
@@ -80,9 +85,10 @@ class Terms(NamedTuple):
         if self.omits(running, waived):
             return Standing.OMITTING
         adds, given = self._adds(running, waived), [name for name in running.settings if name not in _SUMMARIES]
-        keeps_all = self.version == running.version and all(self.settings.get(n) == running.settings[n] for n in given)
+        keeps_all = self.version == running.version and self._agrees(running, given)
         restores = any((running.digest, name) in waived and name not in running.protections() for name in adds)
-        keeps_protections = all(self._entries(name) == running._entries(name) for name in running.protections(waived))
+        entries = [each for name in running.protections(waived) for side in (self, running) for each in side._of(name)]
+        keeps_protections = self._agrees(running, entries)
         return Standing.ADDING if adds and keeps_protections and (keeps_all or restores) else Standing.PENDING
 
     def _adds(self, running: Terms, waived: Waived) -> list[str]:
@@ -91,12 +97,15 @@ class Terms(NamedTuple):
         not_new = [*running.protections(), *([BACKUP] if lacks_key else [])]
         return [name for name in self.protections(waived) if name not in not_new]
 
-    def _entries(self, protection: str) -> dict[str, str]:
+    def _agrees(self, other: Terms, names: Collection[str]) -> bool:
+        return all(is_same(self.settings.get(name), other.settings.get(name)) for name in names)
+
+    def _of(self, protection: str) -> list[str]:
         table = table_of(protection)
         own = (PLUGIN + protection, PLUGIN + table)
-        return {name: text for name, text in self.settings.items() if name in own or name.startswith(f"{table}.")}
+        return [name for name in self.settings if name in own or name.startswith(f"{table}.")]
 
     def may_replace(self, left: Terms) -> bool:
         """A server that is only restarting must not be replaced by a host without its policy, backup or peers."""
         needed = [name for name in left.settings if not name.endswith("_client_urls")] if left.is_server else []
-        return all(self.settings.get(name) == left.settings[name] for name in needed)
+        return self._agrees(left, needed)

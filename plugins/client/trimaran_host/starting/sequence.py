@@ -7,7 +7,7 @@ a directory cannot be told from the original. But it warns about what it lacks, 
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, nullcontext
+from contextlib import AsyncExitStack, asynccontextmanager, nullcontext
 from dataclasses import replace
 from typing import TYPE_CHECKING, cast
 
@@ -17,11 +17,22 @@ from trimaran.disk.datadir import is_used
 from trimaran.disk.fsync import replace_file
 from trimaran.hooks.loader import Plugins
 from trimaran.hooks.log import Logger, QuietLog
-from trimaran.node import ConfigError, Node, NodeConfig, open_node, plugin_inventory
+from trimaran.node import (
+    EXISTING,
+    ConfigError,
+    Node,
+    NodeConfig,
+    NodeRemovedError,
+    open_node,
+    plugin_inventory,
+    read_identity,
+)
 from trimaran.runtime import node as runtime
+from trimaran.runtime.storage.identity import is_forced_out
 from trimaran.runtime.storage.repair_files import read_peers
 from trimaran_backup.guard import after_swap, without_restore
 from trimaran_backup.launcher import Launcher
+from trimaran_host.shared.launch import dismiss_host
 from trimaran_host.starting.discovery import Discovery
 from trimaran_settings.backup_mark import BEGAN_EMPTY, HAD_BACKUP, is_unrelated_to_backup
 from trimaran_settings.protections import BACKUP, BACKUP_KEY, forget_command, named, omitted
@@ -37,6 +48,7 @@ async def start_node(
     config: NodeConfig, discovery: Discovery, plugins: Plugins, log: Logger, launcher: Launcher | None = None
 ) -> AsyncIterator[Node]:
     """Find the members, restore or check the backup, open the node, and record its settings. Raises a StartupError."""
+    await dismiss_host(config.data_dir)
     log.info("plugins", selected=plugin_inventory(config, plugins))
     given = config = await discovery.settled(config, log)
     after_swap(config, log)
@@ -44,9 +56,7 @@ async def start_node(
     if _lacks_key(config, recorded):
         config = replace(config, tasks=[each for each in config.tasks if each != "backup"])
     backup = backup_start(config, plugins, log, launcher)
-    async with open_node(
-        await backup.prepare() if backup else without_restore(config), plugins=plugins, log=log
-    ) as node:
+    async with _rejoining(await backup.prepare() if backup else without_restore(config), plugins, log) as node:
         if not config.is_for_commands:
             selected, optional = selected_protections(given), _optional_observers(node)
             protecting = [name for name in selected if name not in optional]
@@ -64,6 +74,19 @@ async def start_node(
                     await drain_all(node.frontends)
 
 
+@asynccontextmanager
+async def _rejoining(config: NodeConfig, plugins: Plugins, log: Logger) -> AsyncIterator[Node]:
+    """A member that learns at its start that it was removed by force joins again, without needing another start."""
+    async with AsyncExitStack() as stack:
+        try:
+            node = await stack.enter_async_context(open_node(config, plugins=plugins, log=log))
+        except NodeRemovedError:
+            if not (read_identity(config.data_dir) and is_forced_out(config.data_dir)):
+                raise
+            node = await stack.enter_async_context(open_node(config, plugins=plugins, log=log))
+        yield node
+
+
 def backup_start(config: NodeConfig, plugins: Plugins, log: Logger, launcher: Launcher | None = None) -> Start | None:
     if "backup" not in config.tasks:
         return None
@@ -71,6 +94,22 @@ def backup_start(config: NodeConfig, plugins: Plugins, log: Logger, launcher: La
 
     facts = Directory(is_unrelated_to_backup(config.data_dir), len(read_peers(config.data_dir) or ()) > 1)
     return Start(config, plugins, log, launcher or Launcher(), facts)
+
+
+def may_have_peers(config: NodeConfig, plugins: Plugins) -> bool:
+    return config.clustered and plugins.order(config.order).open_consensus is not None
+
+
+def has_other_members(config: NodeConfig) -> bool:
+    """Before the node is open: whether it belongs to a cluster, or will join one. Raises a StartupError."""
+    if peers := read_peers(config.data_dir):
+        return len(peers) > 1
+    return len(config.initial_peer_urls()) > 1 or config.initial_cluster_state == EXISTING
+
+
+def is_alone(node: Node) -> bool:
+    """Any thread may call this."""
+    return len(cast("runtime.Node", node).member.machine.members) <= 1
 
 
 def not_protecting(node: Node, given: NodeConfig) -> list[str]:

@@ -13,6 +13,7 @@ import trio
 from trimaran.api import messages as pb
 from trimaran.api.errors import ApiError
 from trimaran.platforms import require_posix
+from trimaran_cli.ctl.denials import show_profile_step
 from trimaran_cli.ctl.endpoint import client_urls, cluster_flag, cluster_members
 from trimaran_cli.ctl.exits import EXIT_ERROR, Failed
 from trimaran_cli.ctl.flags import Settings, command
@@ -81,10 +82,12 @@ def _defragment_directory(
     from trimaran.hooks.loader import PluginError, Plugins
     from trimaran.hooks.storage import StorageError
     from trimaran.node import open_directory
+    from trimaran_host.shared.launch import dismiss_host
     from trimaran_tools.ownership import keeping_owner
 
     if not is_used(data_dir):
         raise Failed(f"{data_dir} is not a trimaran data directory: it has no `format` file")
+    trio.run(dismiss_host, data_dir)
     try:
         config = stopped_member(data_dir, storage, log_storage, plugin_options, wrappers)
         with keeping_owner(data_dir), closing(open_directory(config, Plugins())) as opened:
@@ -100,14 +103,15 @@ def _defragment_directory(
 async def _defragment(endpoint: str, job: Awaitable[object]) -> int:
     """Returns the number of failures."""
     began = trio.current_time()
-    error = ""
+    error = None
     try:
         await job
     except ApiError as failure:
-        error = text_of(failure)
+        error = failure
     took = duration(trio.current_time() - began)
     if error:
-        click.echo(f"Failed to defragment etcd member[{endpoint}]. took {took}. ({error})", err=True)
+        click.echo(f"Failed to defragment etcd member[{endpoint}]. took {took}. ({text_of(error)})", err=True)
+        show_profile_step(error)
         return 1
     click.echo(f"Finished defragmenting etcd member[{endpoint}]. took {took}")
     return 0

@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import Any, Final
 
 import click
+import trio
 
 from trimaran.disk.datadir import is_used, read_format
 from trimaran.hooks.option_fields import reference_in
@@ -45,6 +46,7 @@ from trimaran_cli.deployment.members import plan_profiles, stopping_advice
 from trimaran_cli.deployment.seeding import Restore, Source, log_flags
 from trimaran_cli.into_log import target_directory
 from trimaran_cli.values import PluginOption, TimeType, UserPath
+from trimaran_host.shared.launch import dismiss_host
 from trimaran_settings.config_file import REMOVAL_MARK, RESTORE_MARK
 from trimaran_settings.plugin_options import with_order_options
 from trimaran_support.times import format_time
@@ -156,6 +158,8 @@ def _plan_without_lost(changes: Changes, deployment: Deployment, members: Sequen
 
 
 def _require_stopped(members: Sequence[MemberFolder]) -> None:
+    for each in members:
+        trio.run(dismiss_host, each.data_dir)
     if running := [each.name for each in members if each.is_running]:
         raise click.ClickException(f"stop all members first; these are running: {', '.join(running)}")
 

@@ -11,6 +11,7 @@ from typing import Final
 import trio
 
 from trimaran.api.learner_policy import MANUAL
+from trimaran.hooks.loader import Plugins
 from trimaran.hooks.log import Logger, QuietLog
 from trimaran.hooks.storage import LogContents
 from trimaran.hooks.transport import Link, LinkError
@@ -30,16 +31,21 @@ from trimaran.runtime.storage.stores import Stores, StoreWork
 from trimaran.state.cluster_version import objection
 from trimaran.state.membership import MemberInfo
 from trimaran_parts.autojoin.admission import PROMOTION, Admission, is_reserved_for, unproved_claim
+from trimaran_parts.autojoin.aside import set_aside
 from trimaran_parts.autojoin.protocol import LISTEN_S, ROUND_S, Found, JoinRequest, JoinResponse, Newcomer, Standing
 
 #: The pause between two rounds of requests, the wait at its own URL or for rosters, and how often a reason to wait is logged.
 _ROUND_PAUSE_S: Final = 0.1
 _PROBE_S: Final = 2.0
 _LOG_AGAIN_S: Final = 30.0
+#: A wait for longer than this is logged as a warning.
+_WARN_S: Final = 20.0
 
 
 class AutoJoinEngine(ConsensusEngine):
-    def configure(self, config: NodeConfig, log: Logger) -> NodeConfig:  # noqa: ARG002
+    def configure(self, config: NodeConfig, plugins: Plugins, log: Logger) -> NodeConfig:
+        if config.initial_cluster_state == AUTO and not config.force_new_cluster:
+            set_aside(config, plugins, log)
         promotes = config.initial_cluster_state == AUTO and config.learner_policy == MANUAL
         return replace(config, learner_policy=PROMOTION) if promotes else config
 
@@ -74,7 +80,8 @@ class AutoJoinEngine(ConsensusEngine):
                     f"{place.roster.cluster:x}: to join that one, move the data directory aside"
                 )
             # Only now: a quorum has admitted this member, so it has every write.
-            log.warning("old_data_discarded", reason="this member was removed, and joins again under a new ID")
+            if contents.entries or contents.start_index:
+                log.warning("old_data_discarded", reason="this member was removed, and joins again under a new ID")
             contents = await _empty(stores, config.data_dir)
         return place, contents
 
@@ -109,7 +116,8 @@ async def _ask_until_placed(newcomer: Newcomer, peers: Peers, log: Logger) -> Fo
         now = trio.current_time()
         if reason not in logged or now - logged[reason] >= _LOG_AGAIN_S:
             logged[reason] = now
-            log.info(event, reason=reason)
+            is_long = event == "waiting_to_join" and now - began >= _WARN_S
+            (log.warning if is_long else log.info)(event, reason=reason)
 
     failed = partial(log_rarely, "member_not_asked")
     while True:

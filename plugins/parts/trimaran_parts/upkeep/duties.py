@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from functools import partial
 
-from trimaran.hooks.log import Logger
+from trimaran.hooks.log import Logger, QuietLog
 from trimaran.member.duties.version_keeper import VersionKeeper
 from trimaran.member.member import Member
 from trimaran.runtime.failure import SPLIT_ADVICE
 from trimaran.runtime.parts import Duty
 from trimaran.runtime.storage.stores import Stores
-from trimaran_parts.upkeep import auto_compaction, reach, space_alarm
+from trimaran_parts.upkeep import absence, auto_compaction, reach, space_alarm
 from trimaran_parts.upkeep.corruption import CorruptionCheck
 from trimaran_parts.upkeep.promotion import Promoter
 from trimaran_parts.upkeep.schedule import Schedule
@@ -19,13 +19,16 @@ from trimaran_parts.upkeep.verdict import Comparison
 _OUTVOTED_ADVICE = "these members repair themselves; if a CORRUPT alarm names them, see docs/disaster-recovery.md"
 
 
-def begin_duties(member: Member, corruption: Duty, versions: VersionKeeper, stores: Stores | None = None) -> None:
+def begin_duties(
+    member: Member, corruption: Duty, versions: VersionKeeper, stores: Stores | None = None, log: Logger | None = None
+) -> None:
     """Start the member's periodic tasks."""
     assert isinstance(corruption, CorruptionCheck)
     schedule = Schedule(member, stores)
     auto_compaction.start(member, schedule)
     space_alarm.start(member)
     reach.start(member)
+    absence.start(member, log or QuietLog())
     Promoter(member).start()
     corruption.start(schedule)
     versions.start()

@@ -7,7 +7,8 @@ does not fit (member/parts/proposals.py). It measures the store and takes the fi
     2. wait for a compaction that is in progress       5. refuse the write
     3. compact
 
-A member that is not alone only warns: the history belongs to the other members too.
+A member of a cluster compacts only for a held write, and only if the voters consent (history_consent.py). It proposes that
+itself, even as a follower, because only it knows the write and the size of its own store.
 """
 
 from __future__ import annotations
@@ -15,14 +16,17 @@ from __future__ import annotations
 from typing import Final
 
 from trimaran.api.errors import ApiError, Compacted
-from trimaran.api.messages import AlarmType
+from trimaran.api.messages import AlarmType, CompactionRequest
 from trimaran.member.base.condition import Use
 from trimaran.member.base.config import AutoCompactionMode
 from trimaran.member.base.steps import Resume, Steps, run
 from trimaran.member.member import Member
+from trimaran.member.waits import proposal
 from trimaran.runtime.storage.stores import Stores, StoreWork
+from trimaran.state.entry import Kind
 from trimaran_parts.upkeep import space_alarm
 from trimaran_parts.upkeep.auto_compaction import awaits_watches, compact
+from trimaran_parts.upkeep.history_consent import Consent
 from trimaran_parts.upkeep.history_policy import Stage, history_to_keep, needs_warning
 from trimaran_parts.upkeep.history_stage import StageFile
 from trimaran_parts.upkeep.space_usage import (
@@ -39,6 +43,7 @@ _DEFRAGMENT_SHARE: Final = 1 / 16
 _RETRY_S: Final = 10.0
 #: After a takeover, a quiet watch has to read at most this much of the history.
 _POSITIONS_S: Final = 1.0
+_QUOTA_ADVICE: Final = "raise quota_backend_bytes to keep the whole retention, or shorten that (docs/tuning.md)"
 
 
 class SpaceKeeper:
@@ -48,6 +53,7 @@ class SpaceKeeper:
         self._member = member
         self._work = work
         self._file = StageFile(member, stores)
+        self._consent = Consent(member, stores)
         #: The callbacks that wait for the end of the round; None while idle.
         self._round: list[Resume] | None = None
         #: The last compaction whose result has been saved and measured.
@@ -61,7 +67,9 @@ class SpaceKeeper:
 
     def start(self) -> None:
         member = self._member
-        if self._file.stage is Stage.BOUNDED and (member.config.has_retention or not self._is_responsible):
+        if self._file.stage is Stage.BOUNDED and (
+            member.config.has_retention or not (self._may_act and member.is_alone)
+        ):
             self._file.change(Stage.GROWING)  # a later run without the setting must not drop what this one keeps
         if member.config.is_embedded:
             member.proposals.space = self
@@ -74,9 +82,20 @@ class SpaceKeeper:
         self._member.timers.call_after(_POSITIONS_S, self._report_positions)
 
     @property
-    def _is_responsible(self) -> bool:
+    def _may_act(self) -> bool:
         member = self._member
-        return member.config.is_embedded and member.is_alone and member.allows(Use.OWN_WRITE)
+        return member.config.is_embedded and self.is_responsible() and member.allows(Use.OWN_WRITE)
+
+    def is_responsible(self) -> bool:
+        return self._member.is_alone or self._consent.is_given
+
+    @property
+    def _stage(self) -> Stage:
+        return self._file.stage if self._member.is_alone else Stage.INHERITED
+
+    @property
+    def _obeys_retention(self) -> bool:
+        return self._member.config.has_retention and not self._consent.is_given
 
     @property
     def _is_compacting(self) -> bool:
@@ -85,6 +104,7 @@ class SpaceKeeper:
     def _tick(self) -> None:
         if self._member.stopped is None:
             self._member.timers.call_after(0.0, self._tick)
+            self._consent.ask_new_links()
             self.check()
 
     def check(self) -> None:
@@ -92,13 +112,13 @@ class SpaceKeeper:
         self._warn()
         if self._file.stage is Stage.BOUNDED and member.machine.version.target is not None:
             self._file.change(Stage.GROWING)  # the older release keeps all history
-        is_ready = self._is_responsible and member.is_current and member.timers.now >= self._retry_at
+        is_ready = self._may_act and member.is_current and member.timers.now >= self._retry_at
         if is_ready and (self._is_compacting or self._revision_due() or self._is_defragmentation_due):
             self.make_space()
 
     def when_idle(self, resume: Resume) -> None:
         self._warn()
-        if self._is_responsible and self._is_compacting:
+        if self._may_act and self._is_compacting:
             self.make_space()
         if self._round is None or awaits_watches(self._member):  # they cannot resume until the store is open
             resume(None)
@@ -109,9 +129,9 @@ class SpaceKeeper:
         member = self._member
         if self._has_warned or member.config.has_retention:
             return
-        if needs_warning(self._file.stage if member.is_alone else Stage.INHERITED, usage := usage_of(member)):
+        if needs_warning(self._stage, usage := usage_of(member)):
             self._has_warned = True
-            outlook = "the oldest will be dropped before they fill" if member.is_alone else "may fill"
+            outlook = "the oldest will be dropped before they fill" if self.is_responsible() else "may fill"
             reason = f"old versions slow down opening, and {outlook} the quota"
             member.host.warn(
                 "history_large", old_versions=usage.old_versions, reason=reason, next_step=RETENTION_ADVICE
@@ -135,7 +155,7 @@ class SpaceKeeper:
     def _run_round(self, waiting: list[Resume]) -> Steps:
         member = self._member
         try:
-            while self._is_responsible and (yield from self._step()):
+            while self._may_act and (yield from self._step()):
                 pass
         except ApiError as error:
             self._retry_at = member.timers.now + _RETRY_S
@@ -153,15 +173,15 @@ class SpaceKeeper:
         finished_revision = member.store.finished_compact_revision
         if (error := (yield self._work.measure)) is not None:
             raise ApiError(f"the store cannot be measured: {error}")
-        if not self._is_responsible:
+        if not self._may_act:
             return False
         self._measured_revision = finished_revision
         if self._pinned_revision != finished_revision == member.store.revision:
             self._pinned_revision, self._pinned_bytes = finished_revision, tombstone_bytes(member)
         if self._has_space:
             self._packed_at = member.metrics.compacted_records
-        if self._may_clear_alarm:
-            for _, owner in member.machine.alarms.active(AlarmType.NOSPACE):
+        if owners := self._alarms_to_clear:
+            for owner in owners:
                 if (error := (yield from space_alarm.clear(member, owner))) is not None:
                     raise error
         elif self._is_compacting:
@@ -185,8 +205,13 @@ class SpaceKeeper:
         return space_alarm.has_space(member)
 
     @property
-    def _may_clear_alarm(self) -> bool:
-        return self._member.machine.alarms.no_space and space_alarm.is_automatic(self._member) and self._has_space
+    def _alarms_to_clear(self) -> list[int]:
+        """Their owners. Another member's store may be larger, so its alarm is left to it."""
+        member = self._member
+        if not (member.machine.alarms.no_space and space_alarm.is_automatic(member) and self._has_space):
+            return []
+        owners = [owner for _, owner in member.machine.alarms.active(AlarmType.NOSPACE)]
+        return [each for each in owners if member.is_alone or each == member.id]
 
     @property
     def _is_defragmentation_due(self) -> bool:
@@ -209,11 +234,11 @@ class SpaceKeeper:
         """The revision to compact at; 0 for none."""
         member, config, store = self._member, self._member.config, self._member.store
         usage, write_bytes, revision = usage_of(member), self._wanted_bytes, 0
-        if config.has_retention:
+        if self._obeys_retention:
             counts_revisions = config.auto_compaction_mode is AutoCompactionMode.REVISION and not config.keeps_history
             if counts_revisions and usage.blocks(write_bytes):  # the regular check may be five minutes away
                 revision = store.revision - int(config.auto_compaction_retention)
-        elif kept := history_to_keep(self._file.stage, usage, write_bytes):
+        elif kept := history_to_keep(self._stage, usage, write_bytes):
             revision = revision_keeping(member, usage, kept)
             if revision <= max(0, store.compact_revision) and usage.blocks(write_bytes) and store.index.older:
                 revision = store.revision  # the estimate omits the tombstones at the last compaction's revision
@@ -222,13 +247,17 @@ class SpaceKeeper:
     def _compact(self, revision: int) -> Steps:
         member = self._member
         self._warn()
-        member.store.unhashed_revision = revision  # there is no other member to compare the hash with
-        outcome = yield from compact(member, revision)
+        if member.is_alone:
+            member.store.unhashed_revision = revision  # there is no other member to compare the hash with
+            outcome = yield from compact(member, revision)
+        else:
+            outcome = yield proposal(member, Kind.COMPACT, CompactionRequest(revision=revision).SerializeToString())
         if isinstance(outcome.error, Compacted):  # a client was faster
             return
         if outcome.error is not None:
             raise outcome.error
-        if not member.config.has_retention and self._file.stage is not Stage.BOUNDED:
-            member.host.warn("history_dropped", before_revision=revision, next_step=RETENTION_ADVICE)
-            if self._file.stage is Stage.GROWING:
+        if not self._obeys_retention and self._stage is not Stage.BOUNDED:
+            advice = _QUOTA_ADVICE if member.config.has_retention else RETENTION_ADVICE
+            member.host.warn("history_dropped", before_revision=revision, next_step=advice)
+            if self._stage is Stage.GROWING:
                 self._file.change(Stage.BOUNDED)

@@ -82,6 +82,7 @@ class Faults:
             "lost volume": self._lost_volume,
             "wipe": self._wipe,
             "impostor": self._impostor,
+            "force": world.forcing.begin,
             "log restarts": self._log_restarts,
             "log lags": self._log_lags,
             **world.programs.faults,

@@ -143,6 +143,7 @@ class Host:
             "initial_cluster": self.initial_cluster,
             "initial_cluster_state": self.initial_cluster_state,
             "initial_cluster_token": world.token,
+            "force_new_cluster": world.forcing.host is self,
             "learner_policy": self.policy,
             "pre_vote": weather.pre_vote,
             "initial_election_tick_advance": weather.tick_advance,

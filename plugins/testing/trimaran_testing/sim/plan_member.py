@@ -1,5 +1,5 @@
-"""Adds to a plan what the invariants of leases, alarms and membership changes need, clean stops, rare requests, and
-links that prove an identity.
+"""Adds to a plan what the invariants of leases, alarms and membership changes need, clean stops, rare requests, a
+forgotten --force-new-cluster, and links that prove an identity.
 
 Each draw has a generator of its own, so a change to one leaves the others' random numbers as they are.
 """
@@ -29,6 +29,7 @@ def with_member_faults(plan: RunPlan) -> RunPlan:
         "changes": _with_risky_changes,
         "leases": _with_abandoned_leases,
         "requests": _with_rare_requests,
+        "force": _with_forgotten_force,
     }
     for name, draw in draws.items():
         plan = draw(plan, Random(f"{name} {plan.seed} {plan.settings.members}"))
@@ -65,6 +66,14 @@ def _with_stops(plan: RunPlan, random: Random) -> RunPlan:
             at_us = random.randrange(each.begin_us, each.quiet_us - SECOND_US)
             faults.append(Fault(0, at_us, each.quiet_us - 1, "stop", (random.randrange(plan.settings.members),)))
     return _adding(plan, faults)
+
+
+def _with_forgotten_force(plan: RunPlan, random: Random) -> RunPlan:
+    """Early in a quiet, when the members have found each other again."""
+    if plan.settings.order == SHARED_LOG or plan.only_stalls or random.random() >= 0.2:
+        return plan
+    at_us = random.choice(plan.rounds).quiet_us + random.randrange(4 * SECOND_US, 6 * SECOND_US)
+    return _adding(plan, [Fault(0, at_us, at_us, "force", (random.randrange(plan.settings.members),))])
 
 
 def _with_rare_requests(plan: RunPlan, random: Random) -> RunPlan:

@@ -36,6 +36,7 @@ from trimaran_testing.sim.damage import Damage
 from trimaran_testing.sim.disk import Disk, SimulatedDisk
 from trimaran_testing.sim.faults import Faults
 from trimaran_testing.sim.features import FeatureSettings
+from trimaran_testing.sim.forcing import Forcing
 from trimaran_testing.sim.history import CallOutcome, Recorder
 from trimaran_testing.sim.host import Host
 from trimaran_testing.sim.invariants import InvariantObserver
@@ -105,6 +106,7 @@ class World:
         self.network = Network(self, Random(f"network {plan.seed}"))
         self.access = Access(self)
         self.damage = Damage(self)
+        self.forcing = Forcing(self)
         self.stalls = Stalls(self)
         self.space = Space(self)
         self.tracing = trace is not None
@@ -398,7 +400,9 @@ class World:
         is_refused = isinstance(error, (NodeRemovedError, ConfigError, StorageForeignError))
         is_removed = is_refused and host.id in self.observer.removed
         may_join_later = isinstance(error, ConfigError) and host.initial_cluster_state == EXISTING and not host.serving
-        if (is_removed or host.lost_log is not None) and self.auto_join is None:
+        if self.forcing.is_refusal(host, error):
+            self.crashed(host, str(error))
+        elif (is_removed or host.lost_log is not None) and self.auto_join is None:
             self.trace("stops:", host, error)
             self.leave(host)
         elif self.damage.must_be_replaced(host) and not host.guard.failed and _REFUSAL.search(str(error)):
@@ -432,6 +436,7 @@ class World:
 
     def logged(self, host: Host, event: str, values: Mapping[str, Any]) -> None:
         self.damage.logged(host, event, values)
+        self.forcing.logged(host, event)
         if self.auto_join is not None:
             self.auto_join.logged(host, event, values)
         if event == "snapshot_received" and host.serving and (number := next(self._install_readers, 0)):

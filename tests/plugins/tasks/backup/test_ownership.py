@@ -21,13 +21,14 @@ from tests.plugins.client.host.shared.hosts import holding, hosts, replace_host,
 from tests.plugins.tasks.backup.live import archived, cli, logged, newest_catalog, remove_claims
 from trimaran import StorageError, errors, open_node_blocking, open_store_blocking
 from trimaran.node import WriteGate
-from trimaran_backup import archiver, keeper, ownership, reviews, standby, starting, swapping, tenure
+from trimaran_backup import archiver, keeper, ownership, reviews, standby, starting, tenure
 from trimaran_backup.about import read_about
 from trimaran_backup.directory import Directory
 from trimaran_backup.errors import ArchiveError
 from trimaran_backup.files import read_head
 from trimaran_backup.pacing import Budget
 from trimaran_backup.tenure import read_tenure
+from trimaran_support import swapping
 
 AUTO = {"backup_url": "backup", "backup_restore": True}
 

@@ -1,4 +1,4 @@
-"""Replaces the store in a data directory by one that was restored beside it. Everything here blocks, and raises OSError.
+"""Replaces the store in a data directory by one that was made beside it. Everything here blocks, and raises OSError.
 
 The directory and its file `format` stay in place, because the clients of a shared store would take anything else for its end.
 The directory's ID goes with the old store, and the new store brings its own.
@@ -26,7 +26,7 @@ _EMPTIED: Final = "emptied"
 _STAYING: Final = ("format", LOCK, LOG_LINK)
 #: The files of a store that a new one may lack. Any others are the user's, such as an audit log.
 _OF_A_STORE: Final = re.compile(
-    r"(log|state)(\.db|-\d+\.mdb).*|schedule|repairs|repairing|damaged|trimaran\.(history|no-backup)"
+    r"(log|state)(\.db|-\d+\.mdb).*|forced|schedule|repairs|repairing|damaged|trimaran\.(history|no-backup)"
 )
 
 

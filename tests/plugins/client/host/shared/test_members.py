@@ -1,0 +1,130 @@
+"""A shared store whose host is a member of a cluster."""
+
+import os
+import signal
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+
+import pytest
+
+from tests.plugins.client.embedded.programs import DEADLINE_S
+from tests.plugins.client.host.shared.hosts import has_host, has_limit, holding, hosts, until
+from tests.plugins.commands.composed import shell
+from tests.servers import free_port
+from trimaran import errors, open_node_blocking, open_store_blocking
+from trimaran_host.shared.plan import DefaultTimeout
+from trimaran_host.shared.run_directory import RunDirectory
+
+pytestmark = [pytest.mark.long, pytest.mark.cluster]
+
+WORKER = "store = trimaran.open_store_blocking('cluster.toml', name='a')"
+A = Path("a")
+QUOTA = 2 << 20
+VALUE = os.urandom(100_000)
+
+
+@pytest.fixture(autouse=True)
+def folder(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    members = "".join(f'[members.{name}]\npeer-urls = "http://127.0.0.1:{free_port()}"\n' for name in "abc")
+    Path("cluster.toml").write_text(f'data-dir = "{{name}}"\nquota-backend-bytes = {QUOTA}\n{members}')
+
+
+def open_member(name, **settings):
+    return open_store_blocking("cluster.toml", name=name, **settings)
+
+
+@contextmanager
+def opened(names, **retentions):
+    def member(name):
+        return open_member(name, auto_compaction_retention=retentions.get(name))
+
+    with ThreadPoolExecutor() as pool, ExitStack() as stack:
+        yield list(map(stack.enter_context, pool.map(member, names)))
+
+
+def stop_reasons():
+    return [line for line in RunDirectory(A).log.read_text().splitlines() if "stopping" in line]
+
+
+def test_default_timeout_is_suspended_and_the_missing_members_are_named(caplog):
+    with ThreadPoolExecutor() as pool:
+        first = pool.submit(open_member, "a", open_timeout_s=DefaultTimeout(4))
+        until(lambda: "waiting_for_members" in caplog.text or first.done())
+        assert "missing=b, c" in caplog.text or "missing=c, b" in caplog.text
+        with open_member("b"), first.result() as store:
+            store.put("k", b"v")
+            caplog.clear()
+            until(lambda: "waiting_for_members" not in (RunDirectory(A).path / "notices").read_text())
+
+
+@pytest.mark.parametrize("ending", ["kill", "exit"])
+def test_member_outlasts_its_last_worker_until_the_store_is_closed(ending):
+    with opened("bc"):
+        with holding(WORKER, ".") as worker:
+            if ending == "exit":
+                worker.communicate(b"\n", DEADLINE_S)
+        with open_member("a") as store:
+            store.put("k", b"v")
+        assert len(hosts(A)) == 1
+        assert not has_host(A)
+
+
+def test_member_without_a_worker_exits_by_itself():
+    with opened("bc"):
+        with holding(WORKER, "."):
+            pass
+        until(lambda: not has_host(A))
+
+
+@pytest.mark.parametrize("by", ["signal", "command", "node", "other settings"])
+def test_lingering_member_makes_way(by):
+    with opened("bc"):
+        # This host would linger for longer than any test waits.
+        Path("slow").mkdir()
+        Path("slow/sitecustomize.py").write_text("from trimaran_host.shared import decision\ndecision.LINGER_S = 1e9")
+        with holding(f"import os\nos.environ['PYTHONPATH'] += ':slow'\n{WORKER}", "."):
+            pass
+        try:
+            if by == "signal":
+                os.kill(hosts(A)[0], signal.SIGTERM)
+                until(lambda: not has_host(A))
+            elif by == "command":
+                shell(Path.cwd(), "trimaran check a")
+            elif by == "node":
+                open_node_blocking(config_file="cluster.toml", name="a").close()
+            else:
+                with open_member("a", max_txn_ops=8) as store:
+                    assert has_limit(store)
+            assert not has_host(A)
+        finally:
+            if has_host(A):
+                os.kill(hosts(A)[-1], signal.SIGKILL)
+
+
+def fill(stores):
+    for number in range(90):
+        stores[number % len(stores)].put("k", VALUE)
+
+
+@pytest.mark.parametrize("retention", [None, "24h"])
+def test_history_never_stops_the_cluster_even_if_a_member_stays_down(retention, caplog):
+    retentions = dict.fromkeys("abc", retention)
+    with opened("abc", **retentions) as stores:
+        fill(stores)
+        until(lambda: "history_dropped" in caplog.text)
+    with opened("ab", **retentions) as stores:
+        fill(stores)
+        assert stores[0].get("k", revision=stores[0].put("k", b"v").revision - 2).value == VALUE
+
+
+@pytest.mark.parametrize("retention", ["0", "25h"])
+@pytest.mark.parametrize("is_down", [False, True])
+def test_other_retention_of_any_voter_is_never_cut_short(retention, is_down):
+    with opened("abc", c=retention) as stores:
+        stores[2].put("k", b"first")
+    with opened("ab" if is_down else "abc", c=retention) as stores:
+        with pytest.raises(errors.NoSpace):
+            fill(stores)
+        assert stores[0].get("k", revision=2).value == b"first"
