@@ -49,7 +49,7 @@ PUBLIC = {
 #: Documented by earlier releases. They keep working, but new code should use the paths above.
 FORMER = ["trimaran.member.call", "trimaran.runtime.node.NodeError"]
 #: Internal modules of public packages.
-INTERNAL = ["trimaran_support.pyinstaller", "trimaran_support.self_signed", "trimaran_support.swapping"]
+INTERNAL = ["trimaran_support.pyinstaller", "trimaran_support.self_signed"]
 #: Of these classes, only the members of an interface are public.
 INTERFACES = {"trimaran.raft.Raft": "trimaran.order.Consensus"}
 

@@ -87,8 +87,6 @@ LIBRARIES = {
         "trimaran_console", "trimaran_etcd", "trimaran_host", "trimaran_nacl", "trimaran_policy", "trimaran_testing",
         "trimaran_tools",
     },
-    "trimaran_backup": {"trimaran_support"},
-    "trimaran_parts.autojoin": {"trimaran_support"},
     "trimaran_parts.callers": {"trimaran_client"},
     "trimaran_client": {"trimaran_h2"},
     "trimaran_host": {"trimaran_backup", "trimaran_client", "trimaran_etcd", "trimaran_settings", "trimaran_tools"},

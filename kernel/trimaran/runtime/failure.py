@@ -27,6 +27,9 @@ class NodeError(StartupError):
 class NodeRemovedError(NodeError):
     """The member has been removed from its cluster; its id can never be used again."""
 
+    #: Whether --force-new-cluster has removed it, and its next start joins the new cluster.
+    should_restart = False
+
 
 class Failures:
     """The base class of Node. Its stores, turns and links call these methods."""
@@ -38,7 +41,7 @@ class Failures:
         self._signal = host.signal
         self.data_dir = data_dir
         self._failure: NodeError | None = None
-        self._removal_logged = False
+        self._removal_logged = self._should_restart = False
         self._rejoins = config.initial_cluster_state == AUTO
 
     @property
@@ -126,6 +129,7 @@ class Failures:
         if self._rejoins and self.data_dir is not None:
             try:
                 mark_removed(self.config.data_dir, by_force=by_force)
+                self._should_restart = by_force
             except OSError as error:
                 self.log.error("data_dir_not_marked", error=str(error), next_step="empty the data directory")
         self.member.timers.call_after(self.config.election_timeout_s, self._stop_removed)
@@ -135,4 +139,6 @@ class Failures:
             f"move its data directory {self.config.data_dir} aside; to rejoin, it must be added again with `member add`"
         )
         stops = f"member {self.member.id:x} has been permanently removed from the cluster, so it stops"
-        self._fail(NodeRemovedError(f"{stops}: {self._rejoining if self._rejoins else by_hand}"))
+        error = NodeRemovedError(f"{stops}: {self._rejoining if self._rejoins else by_hand}")
+        error.should_restart = self._should_restart
+        self._fail(error)

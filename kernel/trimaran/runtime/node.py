@@ -539,6 +539,8 @@ async def _running(
                         await node.check_own_hash()
                 while not member.allows(Use.CALL):
                     await wait_for(member.next_condition)
+                if member.removed:  # removed members can still elect a leader, but it is about to fail
+                    await trio.sleep_forever()
                 if config.is_embedded:
                     node.space.check()
                     with trio.move_on_after(_COMPACT_AT_OPEN_S):

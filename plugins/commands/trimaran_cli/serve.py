@@ -72,7 +72,7 @@ def serve(
         if known is None or rest is not None:
             raise
         leaves = failures_of(known)
-        if all(isinstance(error, NodeRemovedError) for error in leaves):
+        if all(isinstance(error, NodeRemovedError) and not error.should_restart for error in leaves):
             click.echo(str(leaves[0]), err=True)  # exit code 0: a supervisor must not start a removed member again
         else:
             raise click.ClickException("; ".join(str(error) for error in leaves)) from group

@@ -98,10 +98,10 @@ def test_printed_flags_carry_the_protections_over():
     closed_store(backup_url="far", backup_key_file="data.key", audit_log="a", admission="limits", plugin_options=limits)
     output = init("old/data")
     assert output.count("Not carried over") == 4
+    assert "a new URL for the backup in --backup-url" in output
     shutil.rmtree("prod")
-    output = init(
-        "old/data", *(each.replace("BACKUP_URL", "far").replace("FILE", "data.key") for each in printed_flags(output))
-    )
+    flags = [each.replace("FILE", "data.key") for each in printed_flags(output)]
+    output = init("old/data", "--backup-url", "far/cluster", *flags)
     assert f"The backup now goes to {Path('far/cluster').absolute()}.\n" in output
     assert "Not carried over" not in output
     options = resolve({"config_file": "prod/m2/member.toml"}).config.plugin_options
@@ -112,9 +112,9 @@ def test_printed_flags_carry_the_protections_over():
 def test_omitted_encryption_function_retention_and_policy_are_reported():
     Path("policy.toml").write_text('[roles.all]\nembedded = true\nallow = [{ prefix = "", access = "readwrite" }]')
     access = {"authorization": "policy", "policy_file": "policy.toml", "admission": [lambda request: None]}
-    closed_store(auto_compaction_retention="720h", **access, **ENCRYPTED)
+    closed_store(auto_compaction_retention="720h", quota_backend_bytes=8 << 30, **access, **ENCRYPTED)
     output = init("old/data", "--wrappers", "")
-    for remedy in ("--wrappers encrypted", "file in --admission", "auto-compaction-retention", "policy.toml"):
+    for remedy in ("--wrappers encrypted", "file in --admission", "auto-compaction-retention", "quota-", "policy.toml"):
         assert remedy in output
 
 
@@ -134,7 +134,7 @@ def test_moved_store_keeps_its_backup_and_denied_commands_name_the_profile(tmp_p
             assert "role" not in output.replace(str(tmp_path), "")
         as_root(tmp_path / "prod", f"trimaran snapshot save x {re.search('--endpoints .*', output)[0]}")
         shutil.rmtree("prod/client")
-        assert "client/env, where" in shell(tmp_path, "trimaran --endpoints ./prod/m1/data compact 1", code=1)
+        assert "client/env, on the machine" in shell(tmp_path, "trimaran --endpoints ./prod/m1/data compact 1", code=1)
     assert not list(Path("far").rglob("aside-*"))
     assert Path("prod/m1/audit.log").stat().st_size
 

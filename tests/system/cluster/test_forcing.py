@@ -32,8 +32,8 @@ def test_members_that_are_removed_by_force_keep_their_later_writes_and_rejoin(tm
         cluster.kill("m2", "m3")
         cluster.launch("m1", FORCE)
         cluster.wait_healthy("m1")
+        cluster.start(["m2", "m3"])
         for name in ("m2", "m3"):
-            cluster.start([name])
             assert (value_at(cluster, name, b"early"), value_at(cluster, name, b"late")) == (b"v", None)
         (aside,) = (cluster.members["m3"].data_dir / "set-aside").iterdir()
         assert str(aside) in events(cluster, "m3", "old_data_set_aside")[0]["next_step"]
@@ -43,6 +43,19 @@ def test_members_that_are_removed_by_force_keep_their_later_writes_and_rejoin(tm
         with running(copy) as server, connect_blocking(server.url) as client:
             assert client.get("late").value == b"v"
         assert len(cluster.client("m1").members()) == 3
+
+
+def test_serving_member_that_is_removed_by_force_asks_its_supervisor_for_a_restart():
+    with cluster_of(3, "--initial-cluster-state", "auto") as cluster:
+        cluster.wait_applied(cluster.client("m1").put(b"k", b"v").header.revision)
+        cluster.kill("m1", "m3")
+        cluster.pause("m2")
+        cluster.launch("m1", FORCE)
+        cluster.wait_healthy("m1")
+        cluster.resume("m2")
+        assert cluster.wait_exit("m2") == 1
+        cluster.start(["m2"])
+        assert events(cluster, "m2", "old_data_set_aside")
 
 
 @pytest.mark.parametrize("advertises", [False, True])

@@ -25,6 +25,7 @@ from tests.plugins.commands.composed import (
     started,
 )
 from tests.plugins.commands.ports import free_ports
+from tests.servers import REPOSITORY
 from trimaran_cli import main
 
 pytestmark = [pytest.mark.long, pytest.mark.cluster, pytest.mark.timeout(600)]
@@ -74,6 +75,19 @@ def test_lost_member_is_replaced(tmp_path, fault):
         assert sorted(re.findall(r"started, (m\d)", as_root(prod, "trimaran member list"))) == ["m2", "m3", "m4"]
         assert (prod / "removed/m1.1/data/format").exists() == (fault in ("dead", "hanging"))
         assert len(x509.load_pem_x509_crl((prod / "m2/peer-ca.crl").read_bytes())) == 1
+
+
+def test_cluster_moves_to_new_addresses(tmp_path):
+    page = (REPOSITORY / "docs/disaster-recovery.md").read_text().partition("### All addresses have changed")[2]
+    force, create = re.findall(r"```sh\n(.*?)\n```", page, re.DOTALL)[:2]
+    with serving(prod := init(tmp_path)):
+        as_root(prod, "trimaran put old v")
+    port = free_ports(6)
+    force = force.replace(":2379", f":{port}").replace(":2380", f":{port + 1}")
+    shell(prod, f"{force} 2>log & until grep -qw ready log; do kill -0 $! || exit; sleep 0.1; done; kill $!; wait $!")
+    shell(prod, re.sub(r"--hosts \S+", f"--port {port}", create))
+    with serving(prod / "moved"):
+        assert as_root(prod / "moved", "trimaran get old") == "old\nv\n"
 
 
 def test_commands_name_the_members_that_hang_and_can_be_repeated(tmp_path):

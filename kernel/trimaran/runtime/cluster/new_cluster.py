@@ -54,8 +54,8 @@ async def force(resources: Resources, contents: LogContents, machine: Machine, o
         is_repeated = stores.data_dir is not None and mark.exists() and mark.read_bytes() == name
     if others and is_repeated:
         raise ConfigError(
-            f"--force-new-cluster has already been used on this member, which now has {len(others)} other(s): start it "
-            f"without that flag. If they are lost too, delete {mark} and repeat this"
+            f"--force-new-cluster has already been used on this member, which is no longer alone: start it "
+            f"without that flag. If the other members are lost too, delete {mark} and repeat this"
         )
     if others and own and (reason := await _sign_of_life(resources, machine, own, others)):
         raise ConfigError(

@@ -1,7 +1,7 @@
 """Tells endpoints of different clusters from a restore, by asking all of them for their cluster ID at the same time.
 
 A member without a leader does not count: after a restore, one of the old cluster may still be running, and it accepts no
-writes. Nor does an endpoint that fails to respond.
+writes. Nor does an endpoint that fails to respond. But a known difference does not end because the client's own cluster is down.
 """
 
 from __future__ import annotations
@@ -27,6 +27,8 @@ class ClusterCheck:
     def __init__(self, balancer: Balancer, tasks: Starter, ask: Callable[[Channel], Awaitable[int]]) -> None:
         #: Whether a call must `run` the check before it is sent.
         self.is_due = False
+        #: The ID of the cluster that the client has used so far; 0 for none.
+        self.own_id: Callable[[], int] = lambda: 0
         self._balancer = balancer
         self._tasks = tasks
         self._ask = ask
@@ -72,7 +74,9 @@ class ClusterCheck:
                     if (sub := self._balancer.find(url)) and sub.channel.connected:
                         asking.start_soon(ask, url, sub.channel)
                 await asking.wait()
-            earlier, self._ids = self._difference(), ids
+            earlier, own_id = self._difference(), self.own_id()
+            is_own_missing = bool(earlier and own_id) and own_id not in ids.values()
+            self._ids = self._ids | ids if is_own_missing else ids
             text = self._difference()
             self.is_due = bool(text)
             if text and not earlier:  # recipes wait out the error without reporting it

@@ -17,18 +17,18 @@ class Continuity:
     """`generation` counts the replacements, and `revision` is the highest one seen since the last of them."""
 
     def __init__(self, on_replaced: Callable[[StoreReplaced], None]) -> None:
-        self.generation = self.revision = self._cluster_id = 0
+        self.generation = self.revision = self.cluster_id = 0
         self._on_replaced = on_replaced
 
     def is_foreign(self, header: pb.ResponseHeader) -> bool:
-        return header.cluster_id != self._cluster_id and bool(header.cluster_id and self._cluster_id)
+        return header.cluster_id != self.cluster_id and bool(header.cluster_id and self.cluster_id)
 
     def note(self, header: pb.ResponseHeader, bound: int = 0) -> None:
         """For a linearizable request, `bound` is `revision` from before it was sent."""
         if not header.cluster_id:  # etcd's grpc-proxy makes up some headers
             return
         # If `revision` is below the bound, a concurrent request has reported this replacement.
-        if self._cluster_id not in (0, header.cluster_id) or header.revision < bound <= self.revision:
+        if self.cluster_id not in (0, header.cluster_id) or header.revision < bound <= self.revision:
             self.generation, self.revision = self.generation + 1, 0
             self._on_replaced(StoreReplaced(header.revision))
-        self._cluster_id, self.revision = header.cluster_id, max(self.revision, header.revision)
+        self.cluster_id, self.revision = header.cluster_id, max(self.revision, header.revision)

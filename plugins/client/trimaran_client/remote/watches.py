@@ -195,6 +195,7 @@ class Watches:
     def __init__(self, caller: RemoteCaller) -> None:
         self._caller = caller
         self.continuity = Continuity(self._on_replaced)
+        caller.cluster_check.own_id = lambda: self.continuity.cluster_id
         #: The highest revision seen before the stream was opened; 0 once its member has been checked against that.
         self._expected_revision = 0
         self._stream = PersistentStream(caller, _PATH, self, ((POSITIONS_FIELD, "true"),))

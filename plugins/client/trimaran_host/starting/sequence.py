@@ -25,10 +25,8 @@ from trimaran.node import (
     NodeRemovedError,
     open_node,
     plugin_inventory,
-    read_identity,
 )
 from trimaran.runtime import node as runtime
-from trimaran.runtime.storage.identity import is_forced_out
 from trimaran.runtime.storage.repair_files import read_peers
 from trimaran_backup.guard import after_swap, without_restore
 from trimaran_backup.launcher import Launcher
@@ -80,8 +78,8 @@ async def _rejoining(config: NodeConfig, plugins: Plugins, log: Logger) -> Async
     async with AsyncExitStack() as stack:
         try:
             node = await stack.enter_async_context(open_node(config, plugins=plugins, log=log))
-        except NodeRemovedError:
-            if not (read_identity(config.data_dir) and is_forced_out(config.data_dir)):
+        except NodeRemovedError as error:
+            if not error.should_restart:
                 raise
             node = await stack.enter_async_context(open_node(config, plugins=plugins, log=log))
         yield node

@@ -31,7 +31,9 @@ def profile_step(error: ApiError) -> str:
         is_here = profile.exists()
     except (OSError, ValueError, KeyError, TypeError, AttributeError):
         return ""
-    load = f"`. {shlex.quote(str(profile))}`" if is_here else "client/env, where `trimaran cluster init` was run"
+    load = (
+        f"`. {shlex.quote(str(profile))}`" if is_here else "client/env, on the machine that ran `trimaran cluster init`"
+    )
     return f"load the cluster's client profile ({load}), and repeat this with --endpoints {printable(url)}"
 
 

@@ -24,6 +24,7 @@ from trimaran_settings.plugin_files import listed
 from trimaran_settings.protections import AUDIT_LOG, BACKUP, BACKUP_KEY, name_of, omitted, selection_of, table_of
 from trimaran_settings.record import Record, read_protections, selected_protections
 
+_AGAIN = "delete the new directory, and create the cluster again"
 _POLICY = "authorization=policy"
 #: Every cluster has these, so they replace nothing.
 _ALWAYS = (_POLICY, "auth_callers=certificate")
@@ -43,8 +44,9 @@ def _omissions(source: Source, config: NodeConfig, has_backup_url: bool) -> Iter
     wrappers = list(map(name_of, listed(config.wrappers)))
     if BACKUP in earlier and not has_backup_url:
         # The URL itself belongs to the source, so an automatic restore from it would not take the cluster's data.
-        url = f"{_path(terms, 'tasks.backup.url', 'BACKUP_URL')}/cluster"
-        yield "the backup's location", _again("--backup-url", url)
+        path = _path(terms, "tasks.backup.url", "")
+        in_words = f"{_AGAIN} with a new URL for the backup in --backup-url"
+        yield "the backup's location", _again("--backup-url", f"{path}/cluster") if path else in_words
     if BACKUP_KEY in earlier and BACKUP_KEY not in selected and "encrypted" not in wrappers:
         file = _path(terms, "tasks.backup.key_file", "FILE")
         yield "the backup's encryption", _again("--plugin-option", f"tasks.backup.key_file={file}")
@@ -61,6 +63,8 @@ def _omissions(source: Source, config: NodeConfig, has_backup_url: bool) -> Iter
     if (retention or (record and "auto_compaction_retention" in record.settings)) and retention != "24h":
         what = f"the history retention ({retention})" if retention else "the history retention"
         yield what, f"change auto-compaction-retention in each {CONFIG_FILE}"
+    if quota := terms.get("quota_backend_bytes") or (record and record.settings.get("quota_backend_bytes")):
+        yield f"the quota ({quota})", f"set quota-backend-bytes in each {CONFIG_FILE}"
 
 
 def _plugins(record: Record, earlier: list[str], selected: list[str], config: NodeConfig) -> Iterator[tuple[str, str]]:
@@ -77,7 +81,7 @@ def _plugins(record: Record, earlier: list[str], selected: list[str], config: No
             options = record.settings.get("plugin_options", {}).get(table_of(name), {})
             yield name, _again(flag, names, *_option_flags(table_of(name), options))
         elif name in replaceable:  # a Python object, a file, or a plugin with a secret
-            yield name, f"create the cluster again with its name or .py file in {flag}, and any --plugin-option"
+            yield name, f"{_AGAIN} with its name or .py file in {flag}, and any --plugin-option"
 
 
 def _option_flags(table: str, options: Mapping[str, Any]) -> Iterator[str]:
@@ -95,7 +99,7 @@ def _toml(value: Any) -> str:
 
 
 def _again(*flags: str) -> str:
-    return f"create the cluster again with {shlex.join(flags)}"
+    return f"{_AGAIN} with {shlex.join(flags)}"
 
 
 def _terms(path: Path) -> Mapping[str, str]:

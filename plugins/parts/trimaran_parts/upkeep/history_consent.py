@@ -52,8 +52,8 @@ class Consent:
         member = self._member
         if not self._is_asking or member.is_alone:
             return False
-        voters = member.machine.members.voters()
-        return all(each.id == member.id or each.id in self._consenting or not each.published for each in voters)
+        others = [each for each in member.machine.members.voters() if each.id != member.id]
+        return all(each.id in self._consenting or not each.published for each in others)
 
     def ask_new_links(self) -> None:
         """A peer may have restarted with other settings."""

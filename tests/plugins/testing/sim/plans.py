@@ -1,8 +1,14 @@
 """Conditions on plans, by which tests choose the seeds that can show a fault."""
 
-from itertools import pairwise
+from itertools import count, pairwise
 
 from trimaran_testing.sim.loop import SECOND_US
+from trimaran_testing.sim.plan import make_plan
+
+
+def seeds_with(settings, *kinds):
+    """The seeds whose plans contain every one of these faults."""
+    return (seed for seed in count() if {fault.kind for fault in make_plan(seed, settings).faults} >= {*kinds})
 
 
 def writes_during_an_outage(plan):

@@ -5,6 +5,7 @@ import itertools
 import pytest
 
 from tests.kernel.member.plain import PlainMember
+from tests.plugins.testing.sim.plans import seeds_with
 from tests.system.mutations.inject import Mutation, mutated
 from trimaran.member.parts.peer_rpc_codec import PeerMethod
 from trimaran_parts.autojoin.admission import Admission
@@ -48,13 +49,6 @@ def test_evidence_of_a_cluster_never_expires(evidence):
         own.dialed_by(0x1234)
     assert not isinstance(own.conclude({FOUNDERS[name][0]: newcomer(name).respond() for name in "bc"}), Found)
     assert own.respond().standing is Standing.UNSURE
-
-
-def seeds_with(settings, *kinds):
-    """The seeds whose plans contain every one of these faults."""
-    return (
-        seed for seed in itertools.count() if {fault.kind for fault in make_plan(seed, settings).faults} >= {*kinds}
-    )
 
 
 @pytest.mark.long

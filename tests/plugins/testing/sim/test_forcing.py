@@ -4,7 +4,7 @@ import itertools
 
 import pytest
 
-from tests.plugins.testing.sim.test_auto_join import seeds_with
+from tests.plugins.testing.sim.plans import seeds_with
 from tests.system.mutations.inject import Mutation, mutated
 from trimaran.runtime.cluster.new_cluster import working
 from trimaran_testing.sim.plan_types import RunSettings
