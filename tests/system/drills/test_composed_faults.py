@@ -5,7 +5,8 @@ import os
 import re
 import shutil
 import signal
-from contextlib import contextmanager
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
 
 import pytest
 from click.testing import CliRunner
@@ -26,6 +27,7 @@ from tests.plugins.commands.composed import (
 )
 from tests.plugins.commands.ports import free_ports
 from tests.servers import REPOSITORY
+from trimaran import open_store_blocking
 from trimaran_cli import main
 
 pytestmark = [pytest.mark.long, pytest.mark.cluster, pytest.mark.timeout(600)]
@@ -77,14 +79,52 @@ def test_lost_member_is_replaced(tmp_path, fault):
         assert len(x509.load_pem_x509_crl((prod / "m2/peer-ca.crl").read_bytes())) == 1
 
 
+def recovery_steps(heading):
+    page = (REPOSITORY / "docs/disaster-recovery.md").read_text().partition(f"# {heading}\n")[2]
+    return re.findall(r"```sh\n(.*?)\n```", page, re.DOTALL)
+
+
+def serve_once(folder, command, meanwhile=":"):
+    wait = "until grep -qw ready log; do kill -0 $! || exit; sleep 0.1; done"
+    return shell(folder, f": >log; {command} 2>log & {wait}; {meanwhile}; kill $!; wait $!")
+
+
+@pytest.mark.parametrize("has_wal_dir", [False, True])
+def test_application_continues_after_a_recovery_and_the_later_writes_can_be_read(tmp_path, has_wal_dir):
+    def opened(names):
+        members = pool.map(lambda name: open_store_blocking(prod / name / "member.toml"), names)
+        return [stack.enter_context(each) for each in list(members)]
+
+    prod, port = tmp_path / "prod", free_ports(8)
+    cli("cluster", "init", prod, "--port", port, "--wrappers", "encrypted")
+    for file in prod.glob("m?/member.toml") if has_wal_dir else ():
+        file.write_text('wal-dir = "{config_dir}/wal"\n' + file.read_text())
+    with ThreadPoolExecutor() as pool, ExitStack() as stack:
+        first, second, _ = opened(["m1", "m2", "m3"])
+        first.put("early", b"v")
+        first.close()
+        second.put("late", b"v")
+        stack.close()
+        serve_once(tmp_path, recovery_steps("The quorum is lost")[0])
+        assert [(each.get("early").value, each.get("late")) for each in opened(["m1", "m2", "m3"])] == [
+            (b"v", None)
+        ] * 3
+        before = files(prod / "m2/wal/set-aside") | files(prod / "m2/data/set-aside")
+        copy, serve = recovery_steps("Read a copy of a member")[0].replace("-ID", "-*").split("&&")
+        serve = serve.replace("12379", str(port + 6)).replace("12380", str(port + 7))
+        read = f". prod/client/env; ETCDCTL_ENDPOINTS=https://127.0.0.1:{port + 6} trimaran get late"
+        shell(tmp_path, copy)
+        assert serve_once(tmp_path, serve.strip() + " --wal-dir copy/log-dir" * has_wal_dir, read) == "late\nv\n"
+        assert files(prod / "m2/wal/set-aside") | files(prod / "m2/data/set-aside") == before
+
+
 def test_cluster_moves_to_new_addresses(tmp_path):
-    page = (REPOSITORY / "docs/disaster-recovery.md").read_text().partition("### All addresses have changed")[2]
-    force, create = re.findall(r"```sh\n(.*?)\n```", page, re.DOTALL)[:2]
+    force, create = recovery_steps("All addresses have changed")[:2]
     with serving(prod := init(tmp_path)):
         as_root(prod, "trimaran put old v")
     port = free_ports(6)
     force = force.replace(":2379", f":{port}").replace(":2380", f":{port + 1}")
-    shell(prod, f"{force} 2>log & until grep -qw ready log; do kill -0 $! || exit; sleep 0.1; done; kill $!; wait $!")
+    serve_once(prod, force)
     shell(prod, re.sub(r"--hosts \S+", f"--port {port}", create))
     with serving(prod / "moved"):
         assert as_root(prod / "moved", "trimaran get old") == "old\nv\n"

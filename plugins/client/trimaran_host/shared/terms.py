@@ -19,6 +19,8 @@ PLUGIN: Final = "plugin "
 #: The entries that change when a check or an observer is added, although each also has an entry of its own.
 _SUMMARIES: Final = ("admission", "observers", PLUGIN_CODE)
 _ENTRIES: Final = {AUDIT_LOG: "observer.audit.file", BACKUP: "tasks.backup.url", BACKUP_KEY: "tasks.backup.key_file"}
+#: The endings of a server's settings that a host in its place does not need.
+_OF_ONE_RUN: Final = ("_client_urls", "force_new_cluster")
 #: Pairs of a digest and a protection that those terms do not provide, although they or the store's record name it.
 Waived = Collection[tuple[str, str]]
 
@@ -107,5 +109,5 @@ class Terms(NamedTuple):
 
     def may_replace(self, left: Terms) -> bool:
         """A server that is only restarting must not be replaced by a host without its policy, backup or peers."""
-        needed = [name for name in left.settings if not name.endswith("_client_urls")] if left.is_server else []
+        needed = [name for name in left.settings if not name.endswith(_OF_ONE_RUN)] if left.is_server else []
         return self._agrees(left, needed)

@@ -32,6 +32,7 @@ from trimaran_encrypted import Keyring
 from trimaran_encrypted.cipher import new_key
 from trimaran_encrypted.files import StreamEncoder
 from trimaran_encrypted.key_file import KeyFile, write_key_file
+from trimaran_host.shared.launch import dismiss_host
 from trimaran_settings.config_file import INIT_MARK
 from trimaran_settings.plugin_files import loader_for
 from trimaran_settings.plugin_options import PluginOptions, overlaid
@@ -76,6 +77,7 @@ class Source:
 
     @contextmanager
     def opened(self, bump_revision: int = 0) -> Iterator[Restore]:
+        trio.run(dismiss_host, self.path)
         if not self.path.is_dir():
             check_kind(self.path, self.keys)
             yield partial(run_restore, self.path, keys=self.keys, bump_revision=bump_revision)
