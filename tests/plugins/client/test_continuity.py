@@ -272,16 +272,18 @@ async def test_read_from_another_cluster_is_refused_until_that_stops(two_cluster
 @pytest.mark.long
 @pytest.mark.anyio
 async def test_other_cluster_gets_no_write_while_the_own_one_is_down(two_clusters):
-    one, _ = two_clusters
+    one, two = two_clusters
     async with trimaran.connect(one.url, probe_interval_s=600) as client:
         await client.put("k", b"v")
         await reach(client, *two_clusters)
         with pytest.raises(errors.MixedClusters):
             await client.backend.caller.cluster_check.run()
         one.kill()
-        with pytest.raises(errors.MixedClusters) as caught:
+        with pytest.raises(errors.MixedClusters, match="used first is down") as caught:
             await client.put("k", b"lost")
         assert caught.value.retry_safe
+        client.set_endpoints([two.url])
+        assert not await client.get("k")
 
 
 @pytest.mark.long

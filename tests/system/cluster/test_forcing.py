@@ -8,6 +8,7 @@ from tests.servers import free_port, running, trimaran
 from tests.system.cluster.harness import cluster_of, events, wait_for
 from tests.system.cluster.history import eventually
 from trimaran import connect_blocking
+from trimaran.runtime.storage.repair_files import REQUESTED, mark_repairing
 
 pytestmark = [pytest.mark.long, pytest.mark.cluster]
 
@@ -32,9 +33,11 @@ def test_members_that_are_removed_by_force_keep_their_later_writes_and_rejoin(tm
         cluster.kill("m2", "m3")
         cluster.launch("m1", FORCE)
         cluster.wait_healthy("m1")
+        mark_repairing(cluster.members["m2"].data_dir, REQUESTED)
         cluster.start(["m2", "m3"])
         for name in ("m2", "m3"):
             assert (value_at(cluster, name, b"early"), value_at(cluster, name, b"late")) == (b"v", None)
+        assert events(cluster, "m2", "old_data_set_aside"), "a repair must not discard it"
         (aside,) = (cluster.members["m3"].data_dir / "set-aside").iterdir()
         assert str(aside) in events(cluster, "m3", "old_data_set_aside")[0]["next_step"]
         shutil.copytree(aside, tmp_path / "data")

@@ -19,6 +19,7 @@ from trimaran_client.remote.failures import MixedClusters
 from trimaran_client.tasks import Starter, Tasks
 
 _TIMEOUT_S = 2.0
+_OWN_DOWN = "; the cluster that this client used first is down: to use the other, restart the client or call set_endpoints"
 
 
 class ClusterCheck:
@@ -34,6 +35,7 @@ class ClusterCheck:
         self._ask = ask
         self._status_id = 0
         self._ids: dict[str, int] = {}
+        self._is_own_down = False
         #: Set when the running probe ends. Concurrent calls share it.
         self._probed: anyio.Event | None = None
 
@@ -59,7 +61,7 @@ class ClusterCheck:
     def _difference(self) -> str:
         ids = {url: self._ids[url] for url in self._balancer.endpoints if self._ids.get(url)}
         found = ", ".join(f"{url} has the cluster ID {each:x}" for url, each in ids.items())
-        return f"{MixedClusters.text}: {found}" if len(set(ids.values())) > 1 else ""
+        return f"{MixedClusters.text}: {found}{_OWN_DOWN * self._is_own_down}" if len(set(ids.values())) > 1 else ""
 
     async def _probe(self, probed: anyio.Event) -> None:
         ids: dict[str, int] = {}
@@ -76,7 +78,8 @@ class ClusterCheck:
                 await asking.wait()
             earlier, own_id = self._difference(), self.own_id()
             is_own_missing = bool(earlier and own_id) and own_id not in ids.values()
-            self._ids = self._ids | ids if is_own_missing else ids
+            kept = {url: each for url, each in self._ids.items() if is_own_missing and each == own_id}
+            self._ids, self._is_own_down = kept | ids, bool(kept.keys() - ids.keys())
             text = self._difference()
             self.is_due = bool(text)
             if text and not earlier:  # recipes wait out the error without reporting it

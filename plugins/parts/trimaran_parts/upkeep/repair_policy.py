@@ -24,7 +24,7 @@ from trimaran.hooks.transport import LinkError
 from trimaran.runtime.base.config import AUTO
 from trimaran.runtime.cluster.engine import Resources
 from trimaran.runtime.failure import NodeError, NodeRemovedError
-from trimaran.runtime.links.greeting import DataLostError, OutdatedError, RemovedError
+from trimaran.runtime.links.greeting import BY_FORCE, DataLostError, OutdatedError, RemovedError
 from trimaran.runtime.storage.identity import REPLACE_ADVICE, Identity, mark_removed, read_incarnation
 from trimaran.runtime.storage.repair_files import is_suspicion, unmark_repairing
 from trimaran_parts.upkeep.recovery import REPAIR_ADVICE
@@ -151,7 +151,7 @@ class Repairs:
         except DataLostError as error:
             raise NodeError(f"this member cannot be repaired ({error}): {REPLACE_ADVICE}") from error
         except RemovedError as error:
-            raise NodeRemovedError(f"{error}, so it is not repaired: {await self._leave(repair)}") from error
+            raise await self._leave(repair, str(error)) from error
         await self._resources.stores.state_worker.run(self._record)  # each snapshot counts, even if it is not installed
         if fetched is not None:
             await self._replace(repair, fetched)
@@ -159,14 +159,19 @@ class Repairs:
     async def _replace(self, repair: Repair, fetched: FetchedState | None) -> None:
         await repair.replace(fetched, self._set_aside, partial(self._make_space, fetched.file.size if fetched else 0))
 
-    async def _leave(self, repair: Repair) -> str:
-        """Returns the next step."""
+    async def _leave(self, repair: Repair, reason: str) -> NodeRemovedError:
+        text, by_force = f"{reason}, so it is not repaired", reason.endswith(BY_FORCE)
         if self._resources.config.initial_cluster_state != AUTO or self._resources.stores.data_dir is None:
-            return f"move {self._path} aside; to rejoin, it must be added again with `member add`"
-        mark_removed(self._path)
-        await self._replace(repair, None)
-        unmark_repairing(self._path)
-        return "at its next start it joins as a new member, unless it was banned"
+            return NodeRemovedError(
+                f"{text}: move {self._path} aside; to rejoin, it must be added again with `member add`"
+            )
+        mark_removed(self._path, by_force=by_force)
+        if not by_force:  # otherwise the next start moves everything aside
+            await self._replace(repair, None)
+            unmark_repairing(self._path)
+        error = NodeRemovedError(f"{text}: at its next start it joins as a new member, unless it was banned")
+        error.should_restart = by_force
+        return error
 
     async def _fetch(self, repair: Repair, is_suspected: bool) -> FetchedState | None:
         """Asks the other members in turn, until one of them delivers. None if its own state proves intact first."""
