@@ -19,7 +19,9 @@ from trimaran_client.remote.failures import MixedClusters
 from trimaran_client.tasks import Starter, Tasks
 
 _TIMEOUT_S = 2.0
-_OWN_DOWN = "; the cluster that this client used first is down: to use the other, restart the client or call set_endpoints"
+_OWN_DOWN = (
+    "; the cluster that this client used first is down: to use the other, restart the client or call set_endpoints"
+)
 
 
 class ClusterCheck:
