@@ -56,7 +56,10 @@ class LeftoverError(RestoreError):
 
     def __init__(self, target: Path, backend: str) -> None:
         super().__init__(leftover_data(target, backend))
-        self.backend = backend
+        self.target, self.backend = target, backend
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return type(self), (self.target, self.backend)
 
 
 class StateSource(NamedTuple):

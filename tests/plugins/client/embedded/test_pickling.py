@@ -14,6 +14,7 @@ from trimaran_h2.frames import ErrorCode
 
 ARGUMENTS = {
     "int": 7,
+    "Path": REPOSITORY,
     "str": "text",
     "str | None": "text",
     "datetime | None": datetime(2026, 3, 14, tzinfo=UTC),
