@@ -282,6 +282,10 @@ async def test_other_cluster_gets_no_write_while_the_own_one_is_down(two_cluster
         with pytest.raises(errors.MixedClusters, match="used first is down") as caught:
             await client.put("k", b"lost")
         assert caught.value.retry_safe
+        two.kill()
+        with pytest.raises(errors.MixedClusters):
+            await client.backend.caller.cluster_check.run()
+        two.start()
         client.set_endpoints([two.url])
         assert not await client.get("k")
 

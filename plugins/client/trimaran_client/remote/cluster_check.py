@@ -79,9 +79,9 @@ class ClusterCheck:
                         asking.start_soon(ask, url, sub.channel)
                 await asking.wait()
             earlier, own_id = self._difference(), self.own_id()
-            is_own_missing = bool(earlier and own_id) and own_id not in ids.values()
-            kept = {url: each for url, each in self._ids.items() if is_own_missing and each == own_id}
-            self._ids, self._is_own_down = kept | ids, bool(kept.keys() - ids.keys())
+            own_urls = {url for url, each in self._ids.items() if earlier and each == own_id != 0}
+            self._is_own_down = bool(own_urls) and own_urls.isdisjoint(ids) and own_id not in ids.values()
+            self._ids = self._ids | ids if self._is_own_down else ids
             text = self._difference()
             self.is_due = bool(text)
             if text and not earlier:  # recipes wait out the error without reporting it
