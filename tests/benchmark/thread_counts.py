@@ -8,6 +8,7 @@ import trio
 import trio.testing
 
 import trimaran
+from tests.benchmark import locks
 from tests.plugins.client.host.shared.hosts import until
 from trimaran_client.locks import spare_leases
 
@@ -22,6 +23,8 @@ _SHARED = {
     "first get": lambda store: partial(next, map(store.get, map(str, count()))),
     "typed get": lambda store: partial(store.typed(str).get, "key"),
     "peek": lambda store: partial(trimaran.recipes.BlockingCache(store, "key").peek, "key"),
+    "lock": lambda store: partial(locks.lock, store),
+    "job": lambda store: partial(locks.job, store.work_queue("queue", ttl_s=60)),
 }
 WORKS |= {f"Calling thread, {call}, shared": (call, "shared") for call in _SHARED}
 WORKS |= {f"Async client, {call}": (call, "async") for call in ("lock", "job")}
@@ -30,7 +33,10 @@ WORKS |= {f"Async client, {call}": (call, "async") for call in ("lock", "job")}
 def measure(name, folder, counter):
     (call, way), url = WORKS[name], f"unix://{folder}/socket"
     if way == "shared":
-        with trimaran.open_store_blocking(f"{folder}/data") as store:
+        with (
+            trimaran.open_store_blocking(f"{folder}/data") as store,
+            patch("trimaran_client.locks.block.UNWATCHED_S", 600),
+        ):
             until(lambda: store.inner.backend.caller.cache)
             _CALLS["put"](store)
             return _median(counter, _SHARED[call](store))

@@ -19,7 +19,7 @@ import asyncio
 import logging
 import sys
 from collections.abc import Awaitable, Callable, Hashable, Iterator
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from contextvars import ContextVar, copy_context
 from math import inf
 from typing import Any, Final, Generic, Protocol, TypeVar
@@ -354,6 +354,16 @@ async def clean_up(
             raise
         error.add_note(f"{what} has failed: {failed!r}")
         return None
+
+
+async def try_in_place(call: Callable[[], Awaitable[object]]) -> None:
+    """Make the first attempt of a clean-up without a task. If it fails or is slow, the caller continues with `clean_up`."""
+    if not (_is_cancelled() or _is_unwinding()):
+        began = anyio.current_time()
+        with anyio.CancelScope(deadline=began + limit_s(GRACE_S), shield=True), suppress(ApiError):
+            await call()
+        if _is_cancelled():
+            _note_grace(began)
 
 
 def start_clean_up(backend: Owner, call: Callable[[], Awaitable[object]]) -> None:

@@ -8,12 +8,14 @@ import anyio
 class Notifier:
     """Not latched: a task must check its condition, and then wait without a checkpoint in between."""
 
-    def __init__(self) -> None:
-        self._event = anyio.Event()
+    #: Made by the first waiter, so that a notifier without any needs no event loop.
+    _event: anyio.Event | None = None
 
     def send(self) -> None:
-        event, self._event = self._event, anyio.Event()
-        event.set()
+        event, self._event = self._event, None
+        if event is not None:
+            event.set()
 
     async def wait(self) -> None:
+        self._event = self._event or anyio.Event()
         await self._event.wait()

@@ -64,15 +64,15 @@ def limit_s(timeout_s: float | None) -> float:
     return min(inf if timeout_s is None else timeout_s, max(left_s(), 0.0))
 
 
-def one_call(backend: HasTimeout, what: str) -> AbstractContextManager[None]:
-    """Apply the backend's timeout to the whole block. `what` names the call in the error."""
-    timeout_s = backend.call_timeout_s
-    return nullcontext() if timeout_s is None else deadline(timeout_s, f"{what} took longer than {timeout_s:g} s")
+def one_call(backend: HasTimeout, what: str, spent_s: float = 0) -> AbstractContextManager[None]:
+    """Apply the backend's timeout, less `spent_s`, to the whole block. `what` names the call in the error."""
+    limit = backend.call_timeout_s
+    return nullcontext() if limit is None else deadline(limit - spent_s, f"{what} took longer than {limit:g} s")
 
 
-def shared_deadline(backend: HasTimeout) -> AbstractContextManager[float]:
+def shared_deadline(backend: HasTimeout, spent_s: float = 0, *, max_s: float = inf) -> AbstractContextManager[float]:
     """Like `one_call`, but it cancels nothing: for the steps of a clean-up, which handle their own timeouts."""
-    return ending_at(min(SYSTEM.monotonic() + (backend.call_timeout_s or inf), CALL_DEADLINE.get()))
+    return ending_at(min(SYSTEM.monotonic() + min(backend.call_timeout_s or inf, max_s) - spent_s, CALL_DEADLINE.get()))
 
 
 @contextmanager

@@ -18,7 +18,7 @@ from tests.servers import child_environment
 from trimaran import recipes
 from trimaran.api import messages as pb
 from trimaran_client import JSON, NotOpen
-from trimaran_client.locks.mutex import OwnSessionMutex
+from trimaran_client.locks.lock import LockBlock
 from trimaran_client.locks.spare_leases import ReusableLease
 from trimaran_client.tasks import Tasks
 
@@ -50,7 +50,7 @@ OBJECTS = {
     "Revert": (lambda c, s, k: c.revert(k, source=[]), lambda r: list(r.steps())),
     "Session": (lambda c, s, k: c.session(), check, lambda s: s.cancel_on_loss(), lambda s: s.restart()),
     "Mutex": (lambda c, s, k: s.lock(k), check, attribute("held")),
-    "OwnSessionMutex": (lambda c, s, k: OwnSessionMutex(c, k), check),
+    "LockBlock": (lambda c, s, k: LockBlock(c, k), check),
     "Lock": (lambda c, s, k: c.lock(k), check),
     "Campaign": (lambda c, s, k: c.election(k).campaign(b"me"), check, lambda each: each.cancel_on_loss()),
     "Hold": (lambda c, s, k: recipes.RWMutex(s, k).write(), check),
@@ -68,7 +68,7 @@ OBJECTS = {
     "LeasingClient": (lambda c, s, k: recipes.leasing(c, k + "/_leasing/"), lambda c: c.get_prefix("none")),
 }
 #: Their blocks give another object, so they cannot be used before they are entered.
-GIVE_ANOTHER = {"OwnSessionMutex", "Lock", "Campaign", "Hold", "Permit", "Delivery"}
+GIVE_ANOTHER = {"LockBlock", "Lock", "Campaign", "Hold", "Permit", "Delivery"}
 
 
 def test_table_has_every_async_context_manager():

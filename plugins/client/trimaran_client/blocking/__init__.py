@@ -11,6 +11,7 @@ acquiring.py       adapters for methods that acquire or release
 pool.py            connections on which a calling thread does its own I/O
 direct.py          unary calls over those
 routes.py          which thread runs a call
+claiming.py        locks and jobs on the calling thread
 calling.py         calls of any RPC
 watching.py        scans, watches and leases
 typed.py           the typed view

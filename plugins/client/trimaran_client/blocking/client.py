@@ -11,14 +11,14 @@ from contextlib import suppress
 from datetime import timedelta
 from functools import partial
 from math import inf
+from operator import methodcaller
 from types import EllipsisType, TracebackType
-from typing import Any, Concatenate, ParamSpec, Self, TypeVar, Unpack, cast, overload
+from typing import Any, Concatenate, ParamSpec, Self, TypeVar, Unpack, overload
 
 from google.protobuf.message import Message
 
 from trimaran.api.errors import DeadlineExceeded
 from trimaran.clock import monotonic
-from trimaran_client.backend import Backend
 from trimaran_client.blocking.acquiring import acquiring, give_up_acquisitions, releasing
 from trimaran_client.blocking.adapters import Adapter, blocking, deriving, entering
 from trimaran_client.blocking.binding import Binding
@@ -28,7 +28,7 @@ from trimaran_client.blocking.lock import BlockingLock
 from trimaran_client.blocking.operating import BlockingAuth, BlockingCluster, BlockingMaintenance
 from trimaran_client.blocking.periodic import BlockingPeriodicJob
 from trimaran_client.blocking.queues import BlockingPriorityQueue, BlockingQueue, BlockingWorkQueue
-from trimaran_client.blocking.routes import Route, route_of
+from trimaran_client.blocking.routes import Route, complete_here, route_of, until
 from trimaran_client.blocking.sessions import BlockingClaim, BlockingElection, BlockingSession
 from trimaran_client.blocking.typed import BlockingCodecView
 from trimaran_client.blocking.undoing import BlockingHistory, BlockingRevert
@@ -40,7 +40,6 @@ from trimaran_client.counting import UncontendedCounters
 from trimaran_client.detached import check_may_close
 from trimaran_client.expiring_rpc import NeedsLoop
 from trimaran_client.locks.session import TTL_S
-from trimaran_client.namespace import NamespaceBackend
 from trimaran_client.periodic.schedule import NextTime
 from trimaran_client.queues.work_queue import WorkQueueOptions
 from trimaran_client.requests import Delete, Get, KeyLike, Op, Put, Txn, encode_key
@@ -83,10 +82,10 @@ class BlockingClient(Adapter[Client]):
         if here is None or may_be_lost() or route is _CLIENT_THREAD:
             return super().run(method, *args, **kwargs)
         if route is _CALLING_THREAD:
-            return _complete_here(method(here, *args, **kwargs))
+            return complete_here(method(here, *args, **kwargs))
         began = monotonic()
         try:
-            return _complete_here(method(here, *args, **kwargs))
+            return complete_here(method(here, *args, **kwargs))
         except NeedsLoop:
             ends_at = began + (self.inner.backend.call_timeout_s or inf)
         result: T = call_in(self.portal, _call_until, partial(method, self.inner, *args, **kwargs), ends_at)
@@ -164,9 +163,9 @@ class BlockingClient(Adapter[Client]):
             return call_in(bound.portal, in_task)
         ends_at = monotonic() + (bound.inner.backend.call_timeout_s or inf)
         try:
-            backend = partial(_until, bound.here.backend, ends_at)
+            backend = partial(until, bound.here.backend, ends_at)
             try:
-                value = _complete_here(self._uncontended.try_to_increment(backend, encode_key(key), by, ttl_s))
+                value = complete_here(self._uncontended.try_to_increment(backend, encode_key(key), by, ttl_s))
             except NeedsLoop:
                 value = None
             return call_in(bound.portal, _call_until, in_task, ends_at) if value is None else value
@@ -235,9 +234,8 @@ class BlockingClient(Adapter[Client]):
         label: str | None = None,
     ) -> BlockingLock:
         """Return a lock for any number of threads and forked workers, for a `with` block or as a decorator. See Client.lock."""
-        return BlockingLock.of(
-            self.binding.view(lambda client: client.lock(name, ttl_s=ttl_s, timeout_s=timeout_s, label=label))
-        )
+        make = methodcaller("lock", name, ttl_s=ttl_s, timeout_s=timeout_s, label=label)
+        return BlockingLock.of(self.binding.view(make, is_direct=True))
 
     def periodic(
         self,
@@ -289,22 +287,6 @@ class OpenClient(BlockingClient):
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         self.close()
-
-
-def _complete_here(call: Coroutine[Any, Any, T]) -> T:
-    try:
-        call.send(None)
-    except StopIteration as ended:
-        result: T = ended.value
-        return result
-    raise AssertionError(f"{call} waits for a loop")
-
-
-def _until(here: Any, ends_at: float) -> Backend:
-    """Not with CALL_DEADLINE, which the calls of a signal handler would inherit."""
-    if ends_at < inf:
-        here = here.over(_until(here.inner, ends_at)) if isinstance(here, NamespaceBackend) else here.until(ends_at)
-    return cast(Backend, here)
 
 
 async def _call_until(call: Callable[[], Coroutine[Any, Any, T]], ends_at: float) -> T:

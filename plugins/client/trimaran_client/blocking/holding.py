@@ -32,7 +32,7 @@ from trimaran_client.threads.portal import Portal
 B = TypeVar("B")
 C = TypeVar("C")
 
-_Body = tuple[type[BaseException] | None, BaseException | None, TracebackType | None]
+Body = tuple[type[BaseException] | None, BaseException | None, TracebackType | None]
 
 
 class EnteredBlock(Generic[C]):
@@ -46,7 +46,7 @@ class EnteredBlock(Generic[C]):
         self._make = make
         self._entered: Outcome[C] = Outcome()
         self._leaving = trio.Event()
-        self._body: _Body = (None, None, None)
+        self._body: Body = (None, None, None)
         self._call = PortalCall(self._run, is_ordered=True)
         self._bound_exit: weakref.ref[Any] | None = None
         #: The program has not seen that it was entered.
@@ -76,11 +76,14 @@ class EnteredBlock(Generic[C]):
             self._call.result()
         return self._entered.result()
 
-    def leave(self, body: _Body) -> bool:
+    def leave(self, body: Body) -> bool:
         """Returns whether the body's exception is suppressed."""
         if self._portal.is_forked or self._portal.is_own_thread:  # the collector may close a generator in that thread
             self.abandon()
             return False
+        return self._leave(body)
+
+    def _leave(self, body: Body) -> bool:
         self._body = body
         self._portal.post(self._leaving.set)
         wait_any((self._call,))
@@ -93,9 +96,12 @@ class EnteredBlock(Generic[C]):
         self.is_abandoned = True
         self._portal.abandon(self._call)
 
+    async def _enter(self, manager: AbstractAsyncContextManager[C]) -> C:
+        return await manager.__aenter__()
+
     async def _run(self) -> bool:
         manager = self._make()
-        self._entered.succeed(value := await manager.__aenter__())
+        self._entered.succeed(value := await self._enter(manager))
         try:
             await self._leaving.wait()
         except BaseException as error:
@@ -211,7 +217,9 @@ class Entering(GivingManager[B]):
         portal: Portal[Any],
         make: Callable[[], AbstractAsyncContextManager[C]],
         adapter: Callable[[Portal[Any], C], B],
+        block_type: Callable[[Portal[Any], Any], EnteredBlock[Any]] = EnteredBlock,
     ) -> None:
+        self._block_type = block_type
         self._portal = portal
         self._make: Callable[[], AbstractAsyncContextManager[Any]] = make
         self._adapter: Callable[[Portal[Any], Any], B] = adapter
@@ -221,7 +229,7 @@ class Entering(GivingManager[B]):
         if self._entered:
             raise RuntimeError("this block was already entered: create a new one, as in `with client.semaphore(...)`")
         self._entered = True
-        return EnteredBlock(self._portal, self._make)
+        return self._block_type(self._portal, self._make)
 
     def _adapt(self, value: Any) -> B:
         return self._adapter(self._portal, value)
@@ -245,7 +253,7 @@ class _LossBlock(EnteredBlock[None]):
         super().enter()
         self._losses.append(self._call)
 
-    def leave(self, body: _Body) -> bool:
+    def leave(self, body: Body) -> bool:
         error = self._call.error  # only the task has got it, unless the thread has made a call since
         if error and not (body[0] or LOSSES.raised > self._raised_before or isinstance(error, ClientClosed)):
             LOG.warning("%s. cancel_on_loss could not interrupt the thread, which made no call", error)

@@ -12,6 +12,7 @@ from typing import Any, ParamSpec, TypeVar
 import trio
 
 from trimaran_client.blocking.adapters import Adapter, blocking
+from trimaran_client.blocking.claiming import EnteredClaim
 from trimaran_client.blocking.holding import EnteredBlock, GivingManager
 from trimaran_client.blocking.sessions import BlockingMutex
 from trimaran_client.kinds import is_generator_function
@@ -54,7 +55,8 @@ class BlockingLock(GivingManager[BlockingMutex], Adapter[Lock]):
     # `binding.inner` keeps the uses, because it stays the same in a forked child.
 
     def _new_block(self) -> EnteredBlock[Any]:
-        block = EnteredBlock(self.portal, self.inner._once)
+        bound = self.binding.current()
+        block = EnteredClaim(bound.portal, bound.inner._once, bound.here._client if bound.here else None)
         self.binding.inner._uses.check_not_nested(self._use(block), blocks_loop=_is_in_loop())
         return block
 

@@ -6,13 +6,9 @@ from datetime import timedelta
 from functools import partial
 
 from trimaran_client.blocking.acquiring import acquiring, releasing
-from trimaran_client.blocking.adapters import (
-    Adapter,
-    Forwarded,
-    blocking,
-    entering,
-    on_thread,
-)
+from trimaran_client.blocking.adapters import Adapter, Forwarded, blocking, on_thread
+from trimaran_client.blocking.claiming import EnteredClaim
+from trimaran_client.blocking.holding import Entering
 from trimaran_client.blocking.sessions import ClaimAdapter
 from trimaran_client.client import Client
 from trimaran_client.kinds import check_blocking
@@ -84,9 +80,13 @@ class BlockingWorkQueue(Adapter[WorkQueue]):
         """Add a job that is available after `delay_s`; returns its ID. A failed or interrupted call may have added it."""
         return self._client.run(self.inner._enqueue_with, value, delay_s)
 
+    def take(self, *, timeout_s: float | timedelta | None = None) -> Entering[BlockingJob]:
+        """Wait for a job, and hold it during a block. See `WorkQueue.take`."""
+        block_type = partial(EnteredClaim, here=self._client.binding.current().here)
+        return Entering(self.portal, partial(self.inner.take, timeout_s=timeout_s), BlockingJob, block_type)
+
     enqueue_op = on_thread(WorkQueue.enqueue_op)
     count = blocking(WorkQueue.count)
-    take = entering(WorkQueue.take, BlockingJob)
     dead_letters = blocking(WorkQueue.dead_letters)
     requeue = blocking(WorkQueue.requeue)
     discard = blocking(WorkQueue.discard)

@@ -8,14 +8,21 @@ no clean-up after an interruption. The backend of that thread then takes the fir
     shared store      its read cache (trimaran_host); else as others   the thread's own socket (direct.py)
     one Unix socket   as others                                        the thread's own socket
 
-Other clients have no such backend. Calls that acquire or release, and blocks, always run in the client's thread.
+Other clients have no such backend. Calls that acquire or release, and blocks, run in the client's thread, except
+for the usual case of a lock or job (claiming.py).
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Coroutine, Mapping
 from enum import Enum, auto
-from typing import Final
+from math import inf
+from typing import Any, Final, TypeVar, cast
+
+from trimaran_client.backend import Backend
+from trimaran_client.namespace import NamespaceBackend
+
+T = TypeVar("T")
 
 
 class Route(Enum):
@@ -38,3 +45,19 @@ def route_of(arguments: Mapping[str, object]) -> Route:
         if arguments.get(name) is not None:
             return route
     return Route.CALLING_THREAD
+
+
+def complete_here(call: Coroutine[Any, Any, T]) -> T:
+    try:
+        call.send(None)
+    except StopIteration as ended:
+        result: T = ended.value
+        return result
+    raise AssertionError(f"{call} waits for a loop")
+
+
+def until(here: Any, ends_at: float) -> Backend:
+    """Give a backend of the calling thread a deadline. The calls of a signal handler would inherit CALL_DEADLINE."""
+    if ends_at < inf:
+        here = here.over(until(here.inner, ends_at)) if type(here) is NamespaceBackend else here.until(ends_at)
+    return cast(Backend, here)

@@ -63,6 +63,7 @@ class BlockingMutex(ContextAdapter[Mutex], ClaimAdapter[Mutex]):
 
     @property
     def session(self) -> BlockingSession:
+        self.inner.session._retire_lease()  # other threads may now use it, so it must close in the client's thread
         return BlockingSession(self.portal, cast(Session, self.inner.session))
 
     acquire = acquiring(Mutex.acquire)

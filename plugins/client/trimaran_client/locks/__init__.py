@@ -1,5 +1,6 @@
 """Sessions, and what they hold: locks, permits and leaderships.
 
+states.py        the states of a claim
 cancelling.py    cancels a block of an asyncio task once
 loss.py          reports a loss, and cancels the blocks that depend on it
 deadline.py      the `timeout_s` of a wait for other clients
@@ -8,6 +9,8 @@ leftovers.py     deletes the keys that late requests create
 spare_leases.py  passes a lease from one lock or job to the next
 session.py       a renewed lease, with its claims
 claim.py         a key whose create revision is a place in a queue
+entering.py      creates a claim's key
+block.py         a claim on a lease of its own, for one block
 mutex.py         a session's locks
 uses.py          the open blocks of a reusable lock
 lock.py          `client.lock`

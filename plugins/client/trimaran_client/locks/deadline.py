@@ -31,12 +31,16 @@ def is_claim(kv: KeyValue) -> bool:
     return bool(kv.lease) and (not kv.value or kv.key.endswith(b"/%x" % kv.lease))
 
 
-def responding_within(timeout_s: float | None, what: str) -> AbstractContextManager[None]:
-    """The deadline of a call that stops waiting after `timeout_s`. `what` as for `waiting_for`."""
+def responding_s(timeout_s: float | None) -> float:
+    """How long a call may take that stops waiting after `timeout_s`."""
+    return inf if timeout_s is None else max(timeout_s + GRACE_S, WAIT_DEADLINE_S_MIN)
+
+
+def responding_within(timeout_s: float | None, what: str, spent_s: float = 0) -> AbstractContextManager[None]:
+    """The deadline of such a call. `what` as for `waiting_for`."""
     if timeout_s is None:
         return nullcontext()
-    text = f"{what} within {timeout_s:g} s: the cluster did not respond"
-    return deadline(max(timeout_s + GRACE_S, WAIT_DEADLINE_S_MIN), text)
+    return deadline(responding_s(timeout_s) - spent_s, f"{what} within {timeout_s:g} s: the cluster did not respond")
 
 
 def wait_end(timeout_s: float | None) -> float:

@@ -17,9 +17,11 @@ from types import TracebackType
 from trimaran.api.errors import Compacted, ElectionNoLeader, ElectionNotLeader, FutureRev
 from trimaran_client.durations import seconds, whole_seconds
 from trimaran_client.kinds import check_async
-from trimaran_client.locks.claim import Claim, Holder, enter
+from trimaran_client.locks.claim import Claim, Holder
 from trimaran_client.locks.deadline import first_of, responding_within, waiting_for
+from trimaran_client.locks.entering import enter
 from trimaran_client.locks.session import TTL_S, BaseSession, SessionClient
+from trimaran_client.locks.states import State
 from trimaran_client.locks.waiting import read_again
 from trimaran_client.requests import KeyLike, Put, encode_key
 from trimaran_client.timeouts import one_call
@@ -182,7 +184,7 @@ class Campaign:
         try:
             if entered.found is not None and entered.found.value != value:
                 await leadership.proclaim(value)
-            if entered.first.create_revision != entered.claim.create_revision:
+            if entered.claim._state is State.WAITING:
                 await entered.claim.wait_first(self._election.prefix, ends_at=ends_at)
         except BaseException as error:
             await entered.claim.abandon(error)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+import operator
 import sys
 from collections.abc import Callable, Coroutine
 from dataclasses import dataclass
@@ -12,14 +13,23 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
 
 import anyio
+import anyio.lowlevel
 
-from trimaran_client.durations import whole_seconds
+from trimaran_client.backend import Backend
+from trimaran_client.detached import try_in_place
+from trimaran_client.durations import seconds, whole_seconds
 from trimaran_client.kinds import check_async
-from trimaran_client.locks.mutex import Mutex, OwnSessionMutex, encode_label
-from trimaran_client.locks.session import TTL_S, SessionClient
+from trimaran_client.lifetime import Lifetime
+from trimaran_client.locks.block import ClaimBlock
+from trimaran_client.locks.deadline import responding_within
+from trimaran_client.locks.entering import NO_ATTEMPT, Entry
+from trimaran_client.locks.mutex import Mutex, encode_label
+from trimaran_client.locks.session import TTL_S, BaseSession, SessionClient, SessionLost
+from trimaran_client.locks.states import State
 from trimaran_client.locks.uses import Use, Uses
 from trimaran_client.namespace import unwrapped
 from trimaran_client.requests import KeyLike, encode_key
+from trimaran_client.timeouts import CLEAN_UP_S, shared_deadline
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -32,6 +42,80 @@ class Contender:
     label: str
     lease_id: int
     fencing_token: int
+
+
+class LockBlock(ClaimBlock[Mutex]):
+    """One use of a Lock. Entering raises the errors of `Mutex.acquire`."""
+
+    _entry: Entry | None = None
+
+    def __init__(
+        self,
+        client: SessionClient,
+        name: KeyLike,
+        *,
+        ttl_s: int | timedelta = TTL_S,
+        timeout_s: float | timedelta | None = None,
+        label: str | None = None,
+    ) -> None:
+        super().__init__(client, whole_seconds(ttl_s), seconds(timeout_s))
+        self._name, self._label = encode_key(name), label
+        self._lifetime = Lifetime("lock's block", "client.lock(...)")
+
+    def _record(self, session: BaseSession) -> Entry:
+        self._mutex = Mutex(session, self._name, label=self._label)
+        self._entry = self._mutex._new_entry()
+        return self._entry
+
+    async def enter_directly(self, session: BaseSession, backend: Backend) -> Mutex | None:
+        entry = self._record(session)
+        entry.apply(await backend.txn(entry.request()))
+        self._mutex._claim = entry.claim
+        return self._mutex if entry.claim._state is State.HELD else None
+
+    async def __aenter__(self) -> Mutex:
+        what = f"lock {self._name.decode(errors='backslashreplace')} was not acquired"
+        with self._lifetime.opening(), responding_within(self.timeout_s, what, self.attempt.spent_s):
+            try:
+                await self._acquire(await self._open_session())
+            except SessionLost:
+                if self._spare is None:
+                    raise
+                await self._acquire(await self._open_session(may_borrow=False))  # it was revoked while it was idle
+        self.watch_later(operator.call)
+        return self._mutex
+
+    async def _acquire(self, session: BaseSession) -> None:
+        earlier, self.attempt = self.attempt, NO_ATTEMPT
+        try:
+            await anyio.lowlevel.checkpoint_if_cancelled()
+            entry = self._entry or self._record(session)
+            await self._mutex._acquire(entry, self.timeout_s, earlier)
+        except BaseException as error:
+            self.session = self._entry = None
+            session._retire_lease()
+            await session.__aexit__(type(error), error, None)
+            raise
+
+    async def exit_directly(self, backend: Backend) -> bool:
+        if (claim := self._mutex._claim) and claim._state is State.HELD and await claim._leave_directly(backend):
+            self._mutex._claim = None
+            return True
+        return False
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        async def release() -> None:
+            with shared_deadline(backend, spent_s, max_s=CLEAN_UP_S):
+                if error is None:
+                    await try_in_place(partial(self.exit_directly, backend))
+                await self._mutex.__aexit__(kind, error, trace)
+
+        backend, spent_s = self._mutex.session.client.backend, self.attempt.spent_s
+        self.cancel_watch()
+        with shared_deadline(backend, spent_s):
+            await self._mutex.session.close_after(release(), error)
 
 
 class Lock:
@@ -54,9 +138,7 @@ class Lock:
         self._client = client
         self._name = encode_key(name)
         self._target = unwrapped(client.backend, self._name)
-        self._once = partial(
-            OwnSessionMutex, client, name, ttl_s=whole_seconds(ttl_s), timeout_s=timeout_s, label=label
-        )
+        self._once = partial(LockBlock, client, name, ttl_s=whole_seconds(ttl_s), timeout_s=timeout_s, label=label)
         what = f"lock {self._name.decode(errors='backslashreplace')}"
         self._uses: Uses[Any] = Uses(what, has_timeout=timeout_s is not None)
 

@@ -11,9 +11,11 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, nullcontext, suppress
 
 import anyio
+import anyio.lowlevel
 
 from trimaran.api.errors import ApiError
 from trimaran_client.locks.cancelling import cancellable_once
+from trimaran_client.notifier import Notifier
 from trimaran_client.tasks import in_asyncio_task
 
 
@@ -27,7 +29,7 @@ class Loss:
         self._kind = kind
         self._unreported = unreported
         self._text: str | None = None
-        self._event = anyio.Event()
+        self._reported = Notifier()
         #: The function that cancels each block.
         self._blocks: dict[anyio.CancelScope, Callable[[], None]] = {}
         #: The program knows of the loss, or has been warned.
@@ -53,13 +55,13 @@ class Loss:
     def report(self, text: str) -> None:
         if self._text is None:
             self._text = text
-            self._event.set()
+            self._reported.send()
             for cancel in self._blocks.values():
                 cancel()
 
     async def wait(self) -> None:
         self.notice()
-        await self._event.wait()
+        await (anyio.lowlevel.checkpoint() if self._text else self._reported.wait())
         self.was_seen = True
 
     def check(self) -> None:

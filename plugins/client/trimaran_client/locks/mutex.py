@@ -11,7 +11,6 @@ Source: etcd client/v3/concurrency/mutex.go.
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from datetime import timedelta
 from types import TracebackType
 
@@ -20,9 +19,11 @@ from trimaran_client.detached import undo_if_missed
 from trimaran_client.durations import seconds
 from trimaran_client.kinds import check_async
 from trimaran_client.lifetime import NotOpen
-from trimaran_client.locks.claim import Claim, Holder, enter
-from trimaran_client.locks.deadline import responding_within, waiting_for
-from trimaran_client.locks.session import TTL_S, BaseSession, SessionClient, SessionLost
+from trimaran_client.locks.claim import Claim, Holder
+from trimaran_client.locks.deadline import waiting_for
+from trimaran_client.locks.entering import Attempt, Entry, create, enter
+from trimaran_client.locks.session import BaseSession
+from trimaran_client.locks.states import State
 from trimaran_client.requests import KeyLike, encode_key
 from trimaran_client.system import SYSTEM
 
@@ -76,18 +77,20 @@ class Mutex(Holder):
         held. If it fails or is cancelled, it deletes its key: before it returns, unless the server is slow.
         """
         self._check_not_held()
-        what = f"{self._what} was not acquired"
-        async with waiting_for(seconds(timeout_s), what, self.session.client, self._prefix) as ends_at:
-            entered = await enter(self.session, self._prefix, self._label, LockLost, self._what)
-            assert entered is not None
-            if entered.first.create_revision != entered.claim.create_revision:
-                try:
-                    await entered.claim.wait_first(self._prefix, ends_at=ends_at)
-                except BaseException as error:
-                    await entered.claim.abandon(error)
-                    raise
-            self._claim = entered.claim
+        await self._acquire(self._new_entry(), seconds(timeout_s))
         undo_if_missed(self.release)
+
+    def _new_entry(self) -> Entry:
+        return Entry(self.session, self._prefix, self._label, LockLost, self._what)
+
+    async def _acquire(self, entry: Entry, timeout_s: float | None, earlier: Attempt | None = None) -> None:
+        """Continue from the claim's state until it is held."""
+        claim, what = entry.claim, f"{self._what} was not acquired"
+        async with waiting_for(timeout_s, what, self.session.client, self._prefix) as ends_at:
+            if claim._state is State.CREATING:
+                entry.apply(await create(claim, entry.request(), earlier))
+            await claim._wait_or_leave(self._prefix, ends_at)
+            self._claim = claim
 
     async def try_acquire(self) -> bool:
         """Whether the lock is held now. If another client holds it or waits for it, nothing is written."""
@@ -143,52 +146,3 @@ class Mutex(Holder):
     def _forget(self, claim: Claim) -> None:
         if self._claim is claim:  # another task may have acquired it since
             self._claim = None
-
-
-class OwnSessionMutex:
-    """One use of a Lock (lock.py): a mutex with its own session, for one block.
-
-    Exiting the block releases the lock and ends the session. Raises the same errors as `Mutex.acquire`.
-    """
-
-    def __init__(
-        self,
-        client: SessionClient,
-        name: KeyLike,
-        *,
-        ttl_s: int | timedelta = TTL_S,
-        timeout_s: float | timedelta | None = None,
-        label: str | None = None,
-    ) -> None:
-        self._new_mutex: Callable[[], Mutex] = lambda: Mutex(client.session(ttl_s=ttl_s), name, label=label)
-        self._mutex = self._new_mutex()
-        self._lease = self._mutex.session._borrow_lease()
-        self._timeout_s = seconds(timeout_s)
-
-    async def __aenter__(self) -> Mutex:
-        with responding_within(self._timeout_s, f"{self._mutex._what} was not acquired"):
-            try:
-                await self._acquire()
-            except SessionLost:
-                if not self._lease.is_reused:
-                    raise
-                self._mutex = self._new_mutex()  # the lease was revoked while it was idle
-                await self._acquire()
-        return self._mutex
-
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        async def release() -> None:
-            await self._mutex.__aexit__(kind, error, trace)
-            self._mutex.session._offer_lease()
-
-        await self._mutex.session.close_after(release(), error)
-
-    async def _acquire(self) -> None:
-        session = await self._mutex.session.__aenter__()
-        try:
-            await self._mutex.acquire(timeout_s=self._timeout_s)
-        except BaseException as error:
-            await session.__aexit__(type(error), error, error.__traceback__)
-            raise

@@ -15,7 +15,7 @@ from abc import abstractmethod
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import AbstractContextManager, suppress
 from datetime import timedelta
-from functools import partial
+from functools import cached_property, partial
 from types import TracebackType
 from typing import Any, Protocol, Self
 
@@ -68,7 +68,12 @@ class BaseSession:
         self._lifetime = Lifetime("session", "client.session(ttl_s=...)")
         self._claims: dict[bytes, Dependent | None] = {}
         self.leftovers = Leftovers(client, self._tasks, self._claims)
-        self._restarting = anyio.Lock()
+        #: The tasks that wait for `_start_tasks`; None if tasks start immediately.
+        self._unstarted: list[Callable[[], Coroutine[Any, Any, None]]] | None = None
+
+    @cached_property
+    def _restarting(self) -> anyio.Lock:
+        return anyio.Lock()
 
     async def __aenter__(self) -> Self:
         with self._lifetime.opening():
@@ -86,7 +91,8 @@ class BaseSession:
         try:
             await self._tasks.close()
         finally:
-            await self._lease.__aexit__(kind, error, trace)
+            if not self._pass_lease_on():
+                await self._lease.__aexit__(kind, error, trace)
 
     @property
     def client(self) -> BaseClient:
@@ -100,8 +106,7 @@ class BaseSession:
 
     @property
     def lease_id(self) -> int:
-        if isinstance(self._lease, ReusableLease):  # the caller may attach keys, which must end with this session
-            self._lease.retire()
+        self._retire_lease()  # the caller may attach keys, which must end with this session
         return self._lease.id
 
     @property
@@ -111,7 +116,7 @@ class BaseSession:
     @property
     def lost(self) -> bool:
         """Whether the lease is gone, was not renewed within its TTL, or was orphaned."""
-        return self._loss.happened or self._lease.lost
+        return self._loss.happened or (not self._lifetime.is_closed and self._lease.lost)
 
     async def wait_lost(self) -> None:
         if not self._loss.happened:
@@ -186,21 +191,37 @@ class BaseSession:
 
     # -- for the other recipes
 
-    def _borrow_lease(self) -> ReusableLease:
-        """Call this before entering a session for one lock or job."""
-        self._lease = ReusableLease(self._client.backend, self._lease._asked[0])
-        return self._lease
+    def _open_on(self, lease: ReusableLease) -> None:
+        """Open it on a spare lease. That needs no event loop, because its tasks wait for `_start_tasks`."""
+        with self._lifetime.opening():
+            self._lease, self._unstarted = lease, [partial(self._notice, lease)]
+
+    def _start_tasks(self) -> None:
+        tasks, self._unstarted = self._unstarted, None
+        for task in tasks if tasks and self._lifetime.is_open else ():
+            self._tasks.start_soon(task)
+
+    def _close_directly(self) -> bool:
+        """Close it without an event loop. False if it needs `__aexit__`."""
+        if is_closed := self._unstarted is not None and self._pass_lease_on():
+            self._lifetime.close()
+        return is_closed
 
     @property
-    def _can_offer_lease(self) -> bool:
+    def _can_pass_lease_on(self) -> bool:
         """Whether the lease can be reused once its claims are deleted."""
-        is_clean = not (self.lost or self.leftovers.may_exist)
-        return is_clean and isinstance(self._lease, ReusableLease) and self._lease.can_be_kept
+        is_usable = isinstance(self._lease, ReusableLease) and self._lease.is_usable
+        return is_usable and not (self._loss.happened or self.leftovers.may_exist)
 
-    def _offer_lease(self) -> None:
-        """Call this directly before exiting, if the deletion of each claim was confirmed."""
+    def _pass_lease_on(self) -> bool:
+        if self._claims or not self._can_pass_lease_on:
+            self._retire_lease()
+        return isinstance(self._lease, ReusableLease) and self._lease.pass_on(self)
+
+    def _retire_lease(self) -> None:
+        """Have the lease revoked when this session closes. Any thread may call this."""
         if isinstance(self._lease, ReusableLease):
-            self._lease.is_empty = self._can_offer_lease and not self._claims
+            self._lease.retire()
 
     @property
     def ends_at(self) -> float:
@@ -221,7 +242,7 @@ class BaseSession:
         """Run `watch` until the block ends. If the session is lost, `claim` is notified."""
         self._lifetime.check()
         self._claims[claim.key] = claim
-        self._tasks.start_soon(watch)
+        (self._tasks.start_soon if (unstarted := self._unstarted) is None else unstarted.append)(watch)
         if self.lost and not self.orphaned:
             claim.session_lost(self._gone)
 
@@ -273,9 +294,8 @@ class BaseSession:
 
     def _lose_claims(self, text: str) -> None:
         if not (self.orphaned and self._lifetime.is_open):
-            for claim in self._claims.values():
-                if claim is not None:
-                    claim.session_lost(text)
+            for claim in filter(None, self._claims.copy().values()):
+                claim.session_lost(text)
 
     async def _notice(self, lease: HeldLease) -> None:
         try:

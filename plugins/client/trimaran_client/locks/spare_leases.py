@@ -1,22 +1,19 @@
 """Passes a lease from one lock or job to the next, which saves granting and revoking it.
 
-    state     who revokes it
-    idle      its own task, when it retires
-    in use    its user, unless the lease has no keys and has not retired
-
 A lease retires soon after it was granted, or when its client closes. So each user starts with nearly the whole TTL, and an
 idle client renews nothing. A lease is kept only if uses follow each other that quickly.
-Invariant: a lease has one user at a time, so revoking it still ends exactly one lock or job.
+
+Invariant: a lease has one user at a time, so revoking it still ends exactly one lock or job. Threads take and return
+leases without a lock, because a signal handler may interrupt them at any point, and may call the client.
 """
 
 from __future__ import annotations
 
-from collections.abc import Hashable
+import heapq
+from collections.abc import Callable, Hashable
 from contextlib import suppress
 from contextvars import Context
-from datetime import timedelta
 from math import inf
-from types import TracebackType
 from typing import Final
 from weakref import WeakKeyDictionary
 
@@ -24,134 +21,170 @@ import anyio
 
 from trimaran.api.errors import ApiError
 from trimaran_client import lease_expiry
-from trimaran_client.backend import CALL_METADATA, Backend, LeaseHold
+from trimaran_client.backend import CALL_METADATA, Backend
 from trimaran_client.closed import running_loop
+from trimaran_client.detached import DetachedCalls
 from trimaran_client.forking import Process
 from trimaran_client.leasing import REUSABLE_TAG, HeldLease
-from trimaran_client.log_relay import LOG
 from trimaran_client.namespace import NamespaceBackend
-from trimaran_client.tasks import Stage, spawn
+from trimaran_client.tasks import Stage, Tasks, spawn
 from trimaran_client.timeouts import GRACE_S
-from trimaran_client.values import LeaseGrant
 
 #: A lease retires after this share of its TTL, or after REUSE_S_MAX.
 REUSE_SHARE: Final = 0.1
 REUSE_S_MAX: Final = 6.0
+#: A claim that ends sooner needs no task. Its watch misses nothing, because it starts at the claim's revision.
+UNWATCHED_S: Final = 0.01
 
-#: By backend, TTL, generation, process and event loop. The inner dictionaries are ordered sets.
-_IDLE: Final[dict[Hashable, dict[_Spare, None]]] = {}
+#: By client, process and event loop, so a forked child inherits none.
+_KEEPERS: Final[dict[Hashable, Keeper]] = {}
 #: For each client, by TTL: until when another use counts as following quickly.
 _BUSY_UNTIL: Final[WeakKeyDictionary[object, dict[int, float]]] = WeakKeyDictionary()
 
 
-class _Spare:
-    """Implements workers.Stoppable. `retires_at` is by `lease_expiry.now`."""
+class ReusableLease(HeldLease):
+    """A lease that its user either passes on or exits. It has a `keeper` if it was ever usable."""
 
-    def __init__(self, pool: Hashable, backend: Backend, grant: LeaseGrant, hold: LeaseHold, retires_at: float) -> None:
-        self._pool = pool
-        self._backend = backend  # the pool is named after its ID
-        self.grant = grant
-        self.hold = hold
-        self.retires_at = retires_at
-        self._waiting = anyio.CancelScope()
-        self.ended = anyio.Event()
-        spawn(self._retire, Context(), self.request_stop, stage=Stage.FIRST)
-        assert backend.detached_calls is not None
-        self._workers = backend.detached_calls.workers
-        self._workers.add(self)
+    keeper: Keeper
+
+    def __init__(self, backend: Backend, ttl_s: int) -> None:
+        super().__init__(_without_namespaces(backend), ttl_s, 0, revoke=True)
+        self.pool = _pool(backend, ttl_s)
+        self._retires_at = -inf
+        self._user: dict[None, object] = {}  # `setdefault` is an atomic compare-and-set
+
+    async def __aenter__(self) -> HeldLease:
+        calls, began = self._backend.detached_calls, lease_expiry.now()
+        await super().__aenter__()
+        if self.pool and calls and not calls.closing_at and _note_use(calls, self.ttl_s, began):
+            self._retires_at = began + _reuse_s(self.ttl_s)
+            self.keeper = _KEEPERS.get((calls, Process.current, running_loop())) or Keeper(calls)
+            self.keeper.retire_after(self, self._retires_at - lease_expiry.now())
+        return self
 
     @property
     def is_usable(self) -> bool:
-        return not (self._waiting.cancel_called or self.hold.lost) and lease_expiry.now() < self.retires_at
+        return lease_expiry.now() < self._retires_at and not self.lost
 
-    def request_stop(self) -> None:
-        self._waiting.cancel()
+    def take(self, user: object) -> bool:
+        """Become its user, unless it has another. Can be repeated."""
+        return self._user.setdefault(None, user) is user
 
-    interrupt = request_stop
-
-    def give_back(self) -> None:
-        _IDLE.setdefault(self._pool, {})[self] = None
-
-    def take(self) -> bool:
-        """False if it is in use."""
-        if self not in (idle := _IDLE.get(self._pool, {})):
-            return False
-        del idle[self]
-        if not idle:
-            del _IDLE[self._pool]
-        return True
-
-    async def _retire(self) -> None:
-        try:
-            with self._waiting:
-                await anyio.sleep(max(0, self.retires_at - lease_expiry.now()))
-            self.request_stop()
-            if self.take():
-                with anyio.move_on_after(GRACE_S), suppress(ApiError):  # it has no keys, and expires anyway
-                    await self.hold.stop(revoke=True)
-        except Exception:
-            LOG.exception("lease %x could not be revoked", self.grant.id)
-        finally:
-            self.take()
-            self._workers.discard(self)
-            self.ended.set()
-
-
-class ReusableLease(HeldLease):
-    """One use of a lease. Set `is_empty` before exiting if it has no keys, and no request can still add one."""
-
-    def __init__(self, backend: Backend, ttl_s: int | timedelta) -> None:
-        while isinstance(backend, NamespaceBackend):
-            backend = backend.inner
-        super().__init__(backend, ttl_s, 0, revoke=True)
-        self._spare: _Spare | None = None
-        self._retires_at = -inf
-        self.is_empty = self.is_reused = False
-
-    async def __aenter__(self) -> HeldLease:
-        backend, began = self._backend, lease_expiry.now()
-        if CALL_METADATA.get() or backend.detached_calls is None:  # the metadata may name another user
-            return await super().__aenter__()
-        self._pool = id(backend), self._asked[0], backend.generation, Process.current, running_loop()
-        if spare := next((each for each in reversed(_IDLE.get(self._pool, {})) if each.is_usable), None):
-            with self._lifetime.opening():
-                self._spare, self._grant, self._hold, self.is_reused = spare, spare.grant, spare.hold, spare.take()
-        else:
-            await super().__aenter__()
-        retires_at = began + min(REUSE_SHARE * self.ttl_s, REUSE_S_MAX)
-        if _note_use(backend.detached_calls, self.ttl_s, began, retires_at):
-            self._retires_at = retires_at
-        return self
-
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        if not (self.is_empty and self.can_be_kept):
-            await super().__aexit__(kind, error, trace)
-            return
-        self._spare = self._spare or _Spare(self._pool, self._backend, self._granted(), self._held(), self._retires_at)
-        self._lifetime.close()
-        self._spare.give_back()
-
-    @property
-    def can_be_kept(self) -> bool:
-        if self._spare:
-            return self._spare.is_usable
-        calls = self._backend.detached_calls
-        return calls is not None and not calls.closing_at and lease_expiry.now() < self._retires_at
+    def pass_on(self, user: object) -> bool:
+        """Offer it to the next user. False if it has retired, so that this one must exit it. Can be repeated."""
+        if self.take(user) and self.is_usable:
+            self._user.clear()
+            self.keeper.idle.setdefault(self.pool, {})[self] = None
+        return self.is_usable or not self.take(user)  # the keeper may have just found it in use
 
     def retire(self) -> None:
-        """No later user gets it. Any thread may call this."""
         self._retires_at = -inf
-        if self._spare:
-            self._spare.retires_at = -inf
 
     def _new_id(self) -> int:
         return super()._new_id() & ~0xFFFF | REUSABLE_TAG
 
 
-def _note_use(client: object, ttl_s: int, now: float, busy_until: float) -> bool:
+class Keeper:
+    """The one task of a client with usable leases. It retires them, and starts the tasks of claims that last.
+
+    Implements workers.Stoppable. Any thread may change `idle` and `unwatched`.
+    """
+
+    def __init__(self, calls: DetachedCalls) -> None:
+        #: Ordered sets, by pool. They are only hints: `take` decides.
+        self.idle: dict[Hashable, dict[ReusableLease, None]] = {}
+        #: The function that starts each claim's tasks, and when it is due. Removing it first prevents the call.
+        self.unwatched: dict[Callable[[], None], float] = {}
+        #: Unless this is set, `wake` must follow an addition to `unwatched`.
+        self.is_polling = False
+        self.ended = anyio.Event()
+        self._retiring: list[tuple[float, int, ReusableLease]] = []
+        self._sleeping = anyio.CancelScope()
+        self._calls, self._key = calls, (calls, Process.current, running_loop())
+        spawn(self._run, Context(), self.request_stop, stage=Stage.FIRST)
+        _KEEPERS[self._key] = self
+        calls.workers.add(self)
+
+    def retire_after(self, lease: ReusableLease, delay_s: float) -> None:
+        heapq.heappush(self._retiring, (anyio.current_time() + delay_s, lease.id, lease))
+        self.wake()
+
+    def wake(self) -> None:
+        self.is_polling = True
+        self._sleeping.cancel()
+
+    def request_stop(self) -> None:
+        if _KEEPERS.get(self._key) is self:
+            del _KEEPERS[self._key]
+        self._retiring = sorted((-inf, lease_id, lease) for _, lease_id, lease in self._retiring)
+        self.wake()
+
+    interrupt = request_stop
+
+    async def _run(self) -> None:
+        revocations = Tasks()
+        try:
+            while self._retiring:
+                poll_at = anyio.current_time() + UNWATCHED_S if self.is_polling else inf
+                with anyio.CancelScope(deadline=min(poll_at, self._retiring[0][0])) as self._sleeping:
+                    await anyio.sleep_forever()
+                self._retire_due(revocations)
+                self._watch_due(lease_expiry.now() if self._retiring else inf)
+                if anyio.current_time() >= poll_at:
+                    self.is_polling = False  # first, so that a thread that adds a claim now wakes this task
+                    self.is_polling = bool(self.unwatched)
+            self.request_stop()
+            await revocations.wait()
+        finally:
+            self._calls.workers.discard(self)
+            self.ended.set()
+
+    def _retire_due(self, revocations: Tasks) -> None:
+        while self._retiring and self._retiring[0][0] <= anyio.current_time():
+            (lease := heapq.heappop(self._retiring)[2]).retire()
+            self.idle.get(lease.pool, {}).pop(lease, None)
+            if not self.idle.get(lease.pool):
+                self.idle.pop(lease.pool, None)
+            if lease.take(self):
+                revocations.start_soon(_revoke_idle, lease)
+
+    def _watch_due(self, now: float) -> None:
+        for start, due_at in self.unwatched.copy().items():
+            if due_at <= now and self.unwatched.pop(start, None) is not None:
+                start()
+
+
+def spare_lease(backend: Backend, ttl_s: int, loop: object) -> ReusableLease | None:
+    """Find an idle lease of the client in that event loop. The caller must still `take` it."""
+    keeper = _KEEPERS.get((calls := backend.detached_calls, Process.current, loop))
+    with suppress(KeyError):  # none is left
+        while keeper:
+            if (lease := keeper.idle[_pool(backend, ttl_s)].popitem()[0]).is_usable:
+                _note_use(calls, lease.ttl_s, lease_expiry.now())
+                return lease
+    return None
+
+
+async def _revoke_idle(lease: ReusableLease) -> None:
+    with anyio.move_on_after(GRACE_S), suppress(ApiError):  # it has no keys, and expires anyway
+        await lease._held().stop(revoke=True)
+
+
+def _without_namespaces(backend: Backend) -> Backend:
+    return _without_namespaces(backend.inner) if type(backend) is NamespaceBackend else backend
+
+
+def _pool(backend: Backend, ttl_s: int) -> Hashable:
+    """Identifies the uses that can share a lease. None with metadata, which may name another user."""
+    return None if CALL_METADATA.get() else (id(_without_namespaces(backend)), ttl_s, backend.generation)
+
+
+def _reuse_s(ttl_s: int) -> float:
+    return min(REUSE_SHARE * ttl_s, REUSE_S_MAX)
+
+
+def _note_use(client: object, ttl_s: int, now: float) -> bool:
     """Returns whether it follows another quickly."""
     busy = {each: until for each, until in _BUSY_UNTIL.get(client, {}).items() if until > now}
-    _BUSY_UNTIL[client] = busy | {ttl_s: busy_until}
+    _BUSY_UNTIL[client] = busy | {ttl_s: now + _reuse_s(ttl_s)}
     return ttl_s in busy

@@ -23,8 +23,9 @@ import anyio.lowlevel
 from trimaran.api.errors import ApiError, PermissionDenied
 from trimaran_client.closed import ClientClosed
 from trimaran_client.leasing import LeaseLost
-from trimaran_client.locks.claim import Claim, enter
+from trimaran_client.locks.claim import Claim
 from trimaran_client.locks.deadline import first_of
+from trimaran_client.locks.entering import enter
 from trimaran_client.locks.mutex import LockLost, encode_label
 from trimaran_client.locks.session import SessionClient
 from trimaran_client.locks.waiting import until_deleted

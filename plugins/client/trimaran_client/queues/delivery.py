@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import heapq
 import math
+import operator
 from contextlib import suppress
 from functools import partial
 from types import TracebackType
@@ -20,15 +21,19 @@ import anyio
 import anyio.lowlevel
 
 from trimaran.api.errors import ApiError, LeaseNotFound
-from trimaran_client.detached import Missed, check_not_abandoned, clean_up, detached, start_clean_up
+from trimaran_client.backend import Backend
+from trimaran_client.detached import Missed, clean_up, start_clean_up, try_in_place
 from trimaran_client.lifetime import Lifetime
+from trimaran_client.locks.block import ClaimBlock
 from trimaran_client.locks.deadline import responding_within
+from trimaran_client.locks.entering import NO_ATTEMPT
 from trimaran_client.locks.session import BaseSession, SessionClient
+from trimaran_client.locks.states import State
 from trimaran_client.outage import is_outage, retry_during_outage
-from trimaran_client.queues.job import Job, claim_job, uncount_attempt
+from trimaran_client.queues.job import Job, JobPlace
 from trimaran_client.queues.job_keys import QueueKeys, RetryPolicy, Waiting
 from trimaran_client.queues.queue import QueueEmpty
-from trimaran_client.requests import Get, prefix_bounds
+from trimaran_client.requests import Get, Txn, prefix_bounds
 from trimaran_client.system import SYSTEM
 from trimaran_client.timeouts import CLEAN_UP_S, GRACE_S, left_s, shared_deadline
 from trimaran_client.values import EventKind, RangePage, WatchCompacted
@@ -43,9 +48,9 @@ _CLAIMS_MARGIN: Final = 8
 _PAUSE_S, _PAUSE_S_MAX = 0.05, 0.2
 
 
-async def read_together(client: SessionClient, requests: list[Get]) -> tuple[RangePage, ...]:
+async def read_together(backend: Backend, requests: list[Get]) -> tuple[RangePage, ...]:
     """At one revision, so that a job that moves is seen once."""
-    return cast(tuple[RangePage, ...], (await client.txn(success=requests)).results)
+    return cast(tuple[RangePage, ...], (await backend.txn(Txn((), tuple(requests)))).results)
 
 
 class _Front(NamedTuple):
@@ -56,10 +61,10 @@ class _Front(NamedTuple):
     wait_s: float
 
 
-class Delivery:
+class Delivery(ClaimBlock[Job]):
     """The result of `take`; can be entered once."""
 
-    _job: Job
+    _job: Job | None = None
 
     def __init__(
         self,
@@ -70,55 +75,75 @@ class Delivery:
         timeout_s: float | None,
         pauses_s: list[float] | None = None,
     ) -> None:
-        self._client = client
+        super().__init__(client, ttl_s, timeout_s)
         self._keys = keys
         self._name = keys.all[:-1].decode(errors="backslashreplace")
         self._policy = policy
-        self._ttl_s = ttl_s
-        self._timeout_s = math.inf if timeout_s is None else timeout_s
         #: A take that gets no job leaves its pause here for the next.
         self._pauses_s = [] if pauses_s is None else pauses_s
-        self._pause_s = self._pauses_s.pop() if self._pauses_s else 0.0
+        self._pause_s = 0.0
+        with suppress(IndexError):  # another thread could overtake a check
+            self._pause_s = self._pauses_s.pop()
         self._claims_max = _CLAIMS_MARGIN
         self._lifetime = Lifetime("delivery", "queue.take()")
 
+    async def enter_directly(self, session: BaseSession, backend: Backend) -> Job | None:
+        if free := (await self._front(backend)).free:
+            await self._claim(session, backend, free[0])
+        return job if (job := self._job) and job._state is State.HELD else None
+
     async def __aenter__(self) -> Job:
-        deadline = anyio.current_time() + self._timeout_s
-        with self._lifetime.opening(), responding_within(self._timeout_s, f"no job was taken from {self._name}"):
+        spent_s, what = self.attempt.spent_s, f"no job was taken from {self._name}"
+        deadline = math.inf if self.timeout_s is None else anyio.current_time() + self.timeout_s - spent_s
+        with self._lifetime.opening(), responding_within(self.timeout_s, what, spent_s):
             try:
-                self._job = await retry_during_outage(self._client.backend, partial(self._take, deadline), deadline)
+                job = await retry_during_outage(self.client.backend, partial(self._take, deadline), deadline)
             except BaseException:
                 if self._pause_s:
                     self._pauses_s.append(self._pause_s)
                 raise
-        return self._job
+        self.watch_later(operator.call)
+        return job
+
+    async def exit_directly(self, backend: Backend) -> bool:
+        job = cast(Job, self._job)
+        if job._state is State.HELD and not job.lost:
+            await job._ack_directly(backend)
+        with suppress(ApiError):  # revoking the lease ends the claim too
+            return job._state is State.DONE and await job._leave_directly(backend)
+        return False
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         self._lifetime.close()
-        job = self._job
+        job, backend, spent_s = cast(Job, self._job), self.client.backend, self.attempt.spent_s
         if isinstance(error, Missed):
-            await clean_up(self._client.backend, f"giving job {job.id} back", partial(self._undo, job), error=error)
+            await clean_up(
+                backend, f"giving job {job.id} back", partial(self._give_back, job.session, job), error=error
+            )
             return
-        with shared_deadline(self._client.backend):
+        with shared_deadline(backend, spent_s):
             try:
-                await job.end_block(error)
-                if job._is_done and error is None and job.session._can_offer_lease:
-                    with suppress(ApiError):  # revoking the lease ends the claim too
-                        await job.leave()
-                        job.session._offer_lease()
+                await (job._ack((), spent_s) if error is None and job._state is State.HELD else job.end_block(error))
+                if error is None and job._state is State.DONE:
+                    await try_in_place(partial(job._leave_directly, backend))
+                else:
+                    job.session._retire_lease()
             finally:
-                job.is_settled = job.left = True
-                job.session.forget(job.key)
+                if not job.left:
+                    job.session._retire_lease()
+                job._end()
+                self.cancel_watch()
                 await self._close(job.session, error)
 
     async def _take(self, deadline: float) -> Job:
+        if self.session and (job := await self._claim_one([])):  # a thread has begun
+            return job
         while True:
-            front = await self._front()
+            front = await self._front(self.client.backend)
             if front.free:
-                await anyio.lowlevel.checkpoint_if_cancelled()
-                if job := await detached(self._client.backend, partial(self._claim_one, front.free), self._undo):
+                if job := await self._claim_one(front.free):
                     return job
                 if left_s() <= GRACE_S:  # all so far were dead letters, or went to other consumers
                     break
@@ -130,20 +155,18 @@ class Delivery:
                 break
             if self._pause_s:
                 await self._pause(deadline)
-        raise QueueEmpty(f"no job was available in {self._name} within {self._timeout_s:g} s")
+        raise QueueEmpty(f"no job was available in {self._name} within {self.timeout_s:g} s")
 
     async def _pause(self, deadline: float) -> None:
         await anyio.sleep_until(min(deadline, anyio.current_time() + self._pause_s * SYSTEM.random.uniform(0.2, 1)))
 
-    async def _front(self) -> _Front:
+    async def _front(self, backend: Backend) -> _Front:
         keys, delay_max_s = self._keys, self._policy.delay_max_s
         (first, end), too_late = keys.retry_range, keys.due_from(SYSTEM.unix_time() + delay_max_s + CLOCK_SKEW_S)
         ranges = prefix_bounds(keys.jobs), (first, too_late), (too_late, end), keys.delayed_range
         while True:  # the pages must reach beyond the claimed jobs
             reads = [Get(*each, self._claims_max + _CANDIDATES, keys_only=True) for each in ranges]
-            claims, *pages = await read_together(
-                self._client, [Get(*prefix_bounds(keys.claims), keys_only=True), *reads]
-            )
+            claims, *pages = await read_together(backend, [Get(*prefix_bounds(keys.claims), keys_only=True), *reads])
             if len(claims) <= self._claims_max or not any(page.more for page in pages):
                 break
             self._claims_max = len(claims) + _CLAIMS_MARGIN
@@ -158,45 +181,65 @@ class Delivery:
         """Wait until a job is added or a claim ends."""
         keys = self._keys
         with suppress(WatchCompacted):  # the caller reads the queue again
-            async with outlasting(self._client.watch_prefix(keys.all, start_revision=revision + 1)) as watch:
+            async with outlasting(self.client.watch_prefix(keys.all, start_revision=revision + 1)) as watch:
                 async for event in watch:
                     if event.kv.key.startswith(keys.places if event.kind is EventKind.PUT else keys.claims):
                         return
 
+    async def _claim(self, session: BaseSession, backend: Backend, waiting: Waiting) -> None:
+        place = JobPlace(self._keys, waiting.id, waiting.key, self._policy)
+        self._job = job = Job(session, place, 0, waiting.id.decode(errors="backslashreplace"), b"", 0)
+        session._lifetime.check()  # a closing client may have found nothing to give back
+        await job._claim(backend)
+
     async def _claim_one(self, free: list[Waiting]) -> Job | None:
-        """None if other consumers have taken them all."""
-        session, job_id = self._client.session(ttl_s=self._ttl_s), None
-        session._borrow_lease()
+        """Continue with the current claim, or try those jobs. None if other consumers have taken them all."""
         with suppress(LeaseNotFound):  # it has expired already: the caller starts over
-            await session.__aenter__()
+            session = await self._open_session()
             try:
-                while free and not session.lost and left_s() > GRACE_S:
-                    check_not_abandoned()
-                    job_id = free[0].id
-                    job = await claim_job(session, self._keys, self._policy, free[0].key, job_id)
-                    if job is not None and not job.is_settled:
-                        return job
-                    job_id, free = None, (await self._front()).free
-                    if job is None:  # it has lost the race
-                        SYSTEM.random.shuffle(free)
-                        self._pause_s = min(2 * self._pause_s or _PAUSE_S, _PAUSE_S_MAX)
-            except BaseException:
-                start_clean_up(self._client.backend, partial(self._give_back, session, job_id))
+                if job := await self._claim_in(session, free):
+                    return job
+            except BaseException as error:
+                job, self._job, self.session = self._job, None, None
+                if job and job._state is State.CREATING and isinstance(error, ApiError) and error.retry_safe:
+                    job._end()
+                start_clean_up(self.client.backend, partial(self._give_back, session, job))
                 raise
-            session._offer_lease()
+            self.session = None
             await self._close(session, None)
         return None
 
-    async def _undo(self, job: Job | None) -> None:
-        if job is not None:
-            await self._give_back(job.session, job.key.removeprefix(self._keys.claims))
+    async def _claim_in(self, session: BaseSession, free: list[Waiting]) -> Job | None:
+        earlier, self.attempt = self.attempt, NO_ATTEMPT
+        await anyio.lowlevel.checkpoint_if_cancelled()
+        if earlier.error:
+            raise earlier.error
+        while (job := self._job) or (free and not session.lost and left_s() > GRACE_S):
+            if job is None:
+                await self._claim(session, self.client.backend, free[0])
+            elif job._state is State.HELD:
+                return job
+            elif job._state is State.WAITING:
+                if await job._prepare():
+                    job._move_to(State.HELD)
+                elif not job.left:
+                    await job.leave()
+            else:
+                self._job, free = None, (await self._front(self.client.backend)).free
+                if not job.create_revision:  # it has lost the race
+                    SYSTEM.random.shuffle(free)
+                    self._pause_s = min(2 * self._pause_s or _PAUSE_S, _PAUSE_S_MAX)
+        return None
 
-    async def _give_back(self, session: BaseSession, job_id: bytes | None) -> None:
+    async def _give_back(self, session: BaseSession, job: Job | None) -> None:
         """The consumer has not seen the job. Closing the session ends its claim, even one that is applied late."""
+        session._retire_lease()
         try:
-            if job_id is not None:
+            if job is not None and job._state is State.CREATING:
+                await job._forestall_claim()
+            if job is not None and not job.left:
                 with anyio.move_on_after(CLEAN_UP_S / 2):  # a closing client must have time for the revocation
-                    await uncount_attempt(session, self._keys, job_id)
+                    await job._uncount_attempt()
         finally:
             await self._close(session, None)
 
@@ -204,5 +247,5 @@ class Delivery:
         try:
             await session.__aexit__(type(error) if error else None, error, None)
         except ApiError as failed:
-            if not is_outage(self._client.backend, failed):  # otherwise the lease expires, which has the same effect
+            if not is_outage(self.client.backend, failed):  # otherwise the lease expires, which has the same effect
                 raise

@@ -10,10 +10,11 @@ from functools import partial
 from typing import Final, NamedTuple, cast
 
 from trimaran.api.errors import ApiError
-from trimaran_client.detached import Abandoned
+from trimaran_client.backend import Backend
 from trimaran_client.lifetime import NotOpen
 from trimaran_client.locks.claim import Claim
 from trimaran_client.locks.session import BaseSession
+from trimaran_client.locks.states import State
 from trimaran_client.log_relay import LOG
 from trimaran_client.outage import is_outage, retry_during_outage
 from trimaran_client.queues.job_keys import QueueKeys, RetryPolicy
@@ -30,12 +31,12 @@ class JobLost(ApiError):
     """The consumer no longer has the job, because its lease has ended. Another consumer may be working on it."""
 
 
-class _Keys(NamedTuple):
+class JobPlace(NamedTuple):
     """Where a job is stored, and what decides its next key."""
 
     queue: QueueKeys
     id: bytes
-    stored: KeyValue
+    key: bytes
     policy: RetryPolicy
 
 
@@ -45,23 +46,24 @@ class Job(Claim):
     Attributes:
         id: the same for each delivery, so that a consumer can detect a repeated one.
         attempt: 1 for the first delivery.
-        is_settled: whether it has been acknowledged or released.
     """
 
     def __init__(
-        self, session: BaseSession, keys: _Keys, revision: int, job_id: str, value: bytes, attempt: int
+        self, session: BaseSession, keys: JobPlace, revision: int, job_id: str, value: bytes, attempt: int
     ) -> None:
-        self._keys, self._id, stored, self._policy = keys
+        self._keys, self._id, self._place, self._policy = keys
         super().__init__(session, self._keys.claims + self._id, revision, JobLost, f"job {job_id}")
         self.id = job_id
         self.value = value
         self.attempt = attempt
-        self.is_settled = False
-        self._place, self._placed_revision, self._own_lease = stored.key, stored.mod_revision, stored.lease
         self._attempts = self._keys.attempts + self._id
-        self._ack_was_called = self._ack_is_running = self._is_done = False
         #: The server refuses to move it, for example because that request is too large.
         self._is_stuck = False
+
+    @property
+    def is_settled(self) -> bool:
+        """Whether it has been acknowledged or released."""
+        return self._state is State.DONE or self.is_leaving
 
     async def ack(self, *ops: Op) -> None:
         """Delete the job, and run `ops` in the same transaction, so that they take effect exactly once.
@@ -69,25 +71,36 @@ class Job(Claim):
         Retries during an outage, within the client's timeout. Raises JobLost if the job was lost first; if an earlier
         attempt got no response, that one may have been applied.
         """
+        await self._ack(ops)
+
+    async def _ack(self, ops: tuple[Op, ...], spent_s: float = 0) -> None:
         self._check_unsettled()
-        claim, client = self.key, self.session.client
-        acknowledge = partial(
-            client.txn,
-            compare=[self.held, Key(claim).value != _DONE],
-            success=[Delete(self._place), Delete(self._attempts), Put(claim, _DONE, keep_lease=True), *ops],
-            failure=[Get(claim)],
-        )
-        self._ack_was_called = self._ack_is_running = True
+        backend = self.session.client.backend
+        self._move_to(State.ACKNOWLEDGING)
         try:
-            with one_call(client.backend, f"acknowledging job {self.id}"), self.cancel_on_loss():
-                result = await retry_during_outage(client.backend, acknowledge)
+            with one_call(backend, f"acknowledging job {self.id}", spent_s), self.cancel_on_loss():
+                is_done = await retry_during_outage(backend, partial(self._send_ack, backend, ops))
         finally:
-            self._ack_is_running = False
-        found = () if result else cast(RangePage, result.results[0]).kvs  # an earlier attempt may have been applied
-        if not (result or any(kv.lease == self._lease_id and kv.value == _DONE for kv in found)):
+            self._move_to(State.ACK_FAILED)  # unless it is done
+        if not is_done:
             self.lose("its lease has ended")
             self.check()
-        self.is_settled = self._is_done = True
+
+    async def _ack_directly(self, backend: Backend) -> None:
+        """Try once. If that fails, the end of the block repeats it."""
+        self._move_to(State.ACKNOWLEDGING)
+        try:
+            await self._send_ack(backend, ())
+        finally:
+            self._move_to(State.HELD)  # unless it is done
+
+    async def _send_ack(self, backend: Backend, ops: tuple[Op, ...]) -> bool:
+        writes = Delete(self._place), Delete(self._attempts), Put(self.key, _DONE, keep_lease=True), *ops
+        result = await backend.txn(Txn((self.held, Key(self.key).value != _DONE), writes, (Get(self.key),)))
+        found = () if result else cast(RangePage, result.results[0]).kvs  # an earlier attempt may have been applied
+        if is_done := bool(result) or any(kv.lease == self._lease_id and kv.value == _DONE for kv in found):
+            self._move_to(State.DONE)
+        return is_done
 
     async def release(self) -> None:
         """Give the job back without a delay. This counts as an attempt.
@@ -95,7 +108,6 @@ class Job(Claim):
         If this fails, the job is given back when the block exits.
         """
         self._check_unsettled()
-        self.is_settled = True
         if self._is_stuck or self.attempt >= self._policy.attempts_max:
             await self._fail()
         else:
@@ -105,27 +117,55 @@ class Job(Claim):
         """Called when the block ends with `error`. The caller then ends the claim."""
         if self.is_settled:
             return
-        if error is None and not self._ack_was_called:  # otherwise, the job would be deleted without that call's `ops`
+        if error is None and self._state is State.HELD:
             await self.ack()
         elif error is None or isinstance(error, Exception) or self._is_stuck:
             if error is None:
                 self.check()
             await self._fail()
 
-    async def _prepare(self, last_claim_revision: int) -> bool:
+    async def _claim(self, backend: Backend) -> None:
+        """Count an attempt, and read the job. It is released if another consumer was first, and waits if it needs `_prepare`."""
+        counter = self._attempts
+        count = Txn((Key(counter).exists,), (Put(counter, keep_value=True),), (Put(counter),))
+        if not (result := await backend.txn(self._claiming(Get(counter), count, Get(counter), Get(self._place)))):
+            self._move_to(State.RELEASED)
+            return
+        before, (attempts,), (stored,) = (each.kvs for each in result.results if isinstance(each, RangePage))
+        self.value, self._placed_revision, self._own_lease = stored.value, stored.mod_revision, stored.lease
+        self.attempt = _attempts_of(attempts)
+        self._created(result.revision)
+        if self.attempt <= self._policy.attempts_max and all(kv.mod_revision < stored.mod_revision for kv in before):
+            self._move_to(State.HELD)
+
+    def _claiming(self, *ops: Op) -> Txn:
+        return Txn((Key(self._place).exists, Key(self.key).missing), (Put(self.key, b"", self._lease_id), *ops))
+
+    async def _forestall_claim(self) -> None:
+        """Make a `_claim` fail that may still be on its way, by claiming the job without counting an attempt."""
+        if await self.session.client.do(self._claiming()):
+            self._end()
+
+    async def _uncount_attempt(self) -> None:
+        client, counter, is_claimed = self.session.client, self._attempts, Key(self.key).lease == self._lease_id
+        result = await client.txn(compare=[is_claimed], success=[Get(counter)])
+        for kv in cast(RangePage, result.results[0]).kvs if result else ():
+            earlier = _attempts_of(kv) - 1
+            undo: Op = Put(counter, b"%d" % (kv.version + 1 - earlier)) if earlier else Delete(counter)
+            await client.txn(compare=[is_claimed, Key(counter).exists], success=[undo])
+
+    async def _prepare(self) -> bool:
         """Deal with an earlier delivery that left the job in its place. Returns whether to deliver it.
 
         It goes to the back of the queue now, because it may kill this consumer too.
         """
         is_dead = self.attempt > self._policy.attempts_max
-        if not is_dead and last_claim_revision < self._placed_revision:
-            return True
         place = self._keys.dead + self._id if is_dead else self._keys.retry(self._id, SYSTEM.unix_time(), 0)
         is_unchanged = Key(self.key).mod_revision == self.create_revision  # a write to the claim rejects a late move
         try:
             result = await self.session.client.do(self._move(place, is_unchanged))
         except ApiError as error:
-            if not self._is_refusal(error):
+            if is_outage(self._backend, error):
                 raise
             if is_dead:
                 await self._park(error)
@@ -162,19 +202,16 @@ class Job(Claim):
                 return  # it is lost, or was moved after all
             LOG.warning("job %s is a dead letter, but could not be moved from %r: %s", self.id, place, refusal)
         except ApiError as error:
-            if not self._is_refusal(error):
+            if is_outage(self._backend, error):
                 raise
             LOG.warning("job %s could not be made a dead letter, and is skipped: %s", self.id, error)
             await self.session.orphan()
-        self.left = True
-        self.session.forget(self.key)
-
-    def _is_refusal(self, error: ApiError) -> bool:
-        return not (is_outage(self.session.client.backend, error) or isinstance(error, Abandoned))
+        self._end()
 
     async def _fail(self) -> None:
         """Schedule the next attempt, or make the job a dead letter."""
         if self.lost:
+            self._move_to(State.RELEASING)
             return
         is_dead = self.attempt >= self._policy.attempts_max
         delay_s = self._policy.delay_after_s(self.attempt)
@@ -203,40 +240,8 @@ class Job(Claim):
     def _check_unsettled(self) -> None:
         if self.is_settled:
             raise NotOpen(f"job {self.id} has already been acknowledged or released")
-        if self._ack_is_running:
+        if self._state is State.ACKNOWLEDGING:
             raise NotOpen(f"job {self.id} is already being acknowledged")
-
-
-async def claim_job(
-    session: BaseSession, keys: QueueKeys, policy: RetryPolicy, place: bytes, job_id: bytes
-) -> Job | None:
-    """None if another consumer was first. A job that has become a dead letter is already settled."""
-    claim, counter = keys.claims + job_id, keys.attempts + job_id
-    count = Txn((Key(counter).exists,), (Put(counter, keep_value=True),), (Put(counter),))
-    result = await session.client.txn(
-        compare=[Key(place).exists, Key(claim).missing],
-        success=[Put(claim, b"", session._lease.id), Get(counter), count, Get(counter), Get(place)],
-    )
-    if not result:
-        return None
-    before, (attempts,), (stored,) = (each.kvs for each in result.results if isinstance(each, RangePage))
-    text = job_id.decode(errors="backslashreplace")
-    job = Job(session, _Keys(keys, job_id, stored, policy), result.revision, text, stored.value, _attempts_of(attempts))
-    if not await job._prepare(before[0].mod_revision if before else 0):
-        job.is_settled = True
-        if not job.left:
-            await job.leave()
-    return job
-
-
-async def uncount_attempt(session: BaseSession, keys: QueueKeys, job_id: bytes) -> None:
-    """If the session has claimed the job, undo the counting of that attempt."""
-    is_claimed, counter = [Key(keys.claims + job_id).lease == session._lease.id], keys.attempts + job_id
-    result = await session.client.txn(compare=is_claimed, success=[Get(counter)])
-    for kv in cast(RangePage, result.results[0]).kvs if result else ():
-        earlier = _attempts_of(kv) - 1
-        undo: Op = Put(counter, b"%d" % (kv.version + 1 - earlier)) if earlier else Delete(counter)
-        await session.client.txn(compare=is_claimed, success=[undo])
 
 
 def _attempts_of(counter: KeyValue) -> int:

@@ -87,7 +87,7 @@ class WorkQueue:
         counts = [
             Get(*each, count_only=True) for each in (prefix_bounds(keys.jobs), keys.retry_range, keys.delayed_range)
         ]
-        *pages, claims = await read_together(self._client, [*counts, Get(*prefix_bounds(keys.claims))])
+        *pages, claims = await read_together(self._client.backend, [*counts, Get(*prefix_bounds(keys.claims))])
         return max(0, sum(page.count for page in pages) - sum(map(keys.is_parked, claims)))
 
     def take(self, *, timeout_s: float | timedelta | None = None) -> Delivery:
@@ -106,7 +106,7 @@ class WorkQueue:
         first = after.encode() + b"\0"
         with one_call(self._client.backend, "dead_letters"):
             moved, claimed = await read_together(
-                self._client, [Get(prefix + first, end, limit), Get(claims + first, claims_end)]
+                self._client.backend, [Get(prefix + first, end, limit), Get(claims + first, claims_end)]
             )
             values = {kv.key.removeprefix(prefix): kv.value for kv in moved}
             for claim in list(filter(self._keys.is_parked, claimed))[: limit or None]:

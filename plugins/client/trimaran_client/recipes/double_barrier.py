@@ -18,8 +18,9 @@ from trimaran.api.errors import ApiError, Compacted, TooManyOps
 from trimaran_client.detached import undo_if_missed
 from trimaran_client.durations import seconds
 from trimaran_client.kinds import check_async
-from trimaran_client.locks.claim import Claim, enter_unique_and_read
+from trimaran_client.locks.claim import Claim
 from trimaran_client.locks.deadline import waiting_for
+from trimaran_client.locks.entering import enter_unique_and_read
 from trimaran_client.locks.session import BaseSession
 from trimaran_client.locks.waiting import read_again, until_deleted, until_put
 from trimaran_client.requests import Delete, Get, Key, KeyLike, Put, Txn, encode_key, prefix_bounds

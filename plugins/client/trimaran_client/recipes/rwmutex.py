@@ -13,8 +13,9 @@ from types import TracebackType
 
 from trimaran_client.durations import seconds
 from trimaran_client.kinds import check_async
-from trimaran_client.locks.claim import Claim, enter_unique
+from trimaran_client.locks.claim import Claim
 from trimaran_client.locks.deadline import waiting_for
+from trimaran_client.locks.entering import enter_unique
 from trimaran_client.locks.mutex import LockLost
 from trimaran_client.locks.session import BaseSession
 from trimaran_client.requests import KeyLike, encode_key
@@ -60,11 +61,7 @@ class Hold:
         client, earlier = self._session.client, self._prefix + (b"write" if self._kind == "read" else b"")
         async with waiting_for(self._timeout_s, f"{what} was not acquired", client, self._prefix) as ends_at:
             claim = await enter_unique(self._session, self._prefix + self._kind.encode(), LockLost, what)
-            try:
-                await claim.wait_first(earlier, by="mod_revision", ends_at=ends_at)
-            except BaseException as error:
-                await claim.abandon(error)
-                raise
+            await claim._wait_or_leave(earlier, ends_at, "mod_revision")
             self._claim = claim
         return claim
 

@@ -48,6 +48,7 @@ class Portal(Generic[C]):
         self._finalizer = weakref.finalize(self, self._runner.close_forgotten)
         self._finalizer.atexit = False
         self.begin = self._runner.begin
+        self.defer, self.withdraw = self._runner.defer, self._runner.withdraw
         self.abandon = self._runner.abandon
         self.submit = self._runner.submit
         self.future_of = self._runner.future_of
@@ -84,7 +85,7 @@ class Portal(Generic[C]):
     def close_and_wait(self) -> None:
         """`close`, for a thread. `closed` then has the outcome, except in a forked child."""
         self._runner.close()
-        if self._runner.has_started and not self.is_forked:
+        if self.thread_id and not self.is_forked:
             wait_any((self.closed,))
             self.join()
 
@@ -99,6 +100,10 @@ class Portal(Generic[C]):
     @property
     def is_forked(self) -> bool:
         return self._runner.is_forked
+
+    @property
+    def thread_id(self) -> int | None:
+        return self._runner.thread_id
 
     @property
     def is_own_thread(self) -> bool:

@@ -71,6 +71,7 @@ class Runner(Generic[C]):
         #: Runs a function in the client's thread soon; never if the thread has ended.
         self.post = self._inbox.put
         self._pending: set[PortalCall[Any]] = set()
+        self.withdraw = self._pending.discard
         #: The end of each abandoned call and its undo, with the thread that has abandoned it.
         self._settling: dict[trio.Event, int] = {}
         self._nursery: trio.Nursery | None = None
@@ -90,8 +91,8 @@ class Runner(Generic[C]):
             self._thread.join()
 
     @property
-    def has_started(self) -> bool:
-        return self._thread.ident is not None
+    def thread_id(self) -> int | None:
+        return self._thread.ident
 
     def close_forgotten(self) -> None:
         """Close a client that was not closed and is no longer referenced. Does not wait."""
@@ -131,6 +132,12 @@ class Runner(Generic[C]):
         if self.closed.is_done:  # it has just ended, so its thread may not have seen the call
             self._pending.discard(call)
             call.fail(ClientClosed())
+
+    def defer(self, call: PortalCall[Any]) -> None:
+        """Register a clean-up, which starts if it is begun or abandoned, or if the client closes before `withdraw`."""
+        self.check_open()
+        call.is_clean_up = True
+        self._pending.add(call)
 
     def abandon(self, call: PortalCall[Any]) -> None:
         """The caller does not want the result, or could not return it. Can be repeated, and precede `begin`."""
@@ -193,6 +200,9 @@ class Runner(Generic[C]):
                 if self.before_close is not None:
                     await self.before_close()
                 self._nursery.cancel_scope.cancel()
+                for call in self._pending.copy():
+                    if call.is_clean_up:
+                        self._start(call, 0)
 
     def _shut_down(self) -> None:
         """An open client stops in order. One that is still opening may wait forever, so it is cancelled."""

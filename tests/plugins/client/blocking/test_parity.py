@@ -47,7 +47,7 @@ FOR_OTHER_MODULES = {
         "until_cleared",
         "close_after",
     },
-    "Claim": {"leave", "abandon", "lose", "session_lost", "wait_first", "wait_turn", "end_block"},
+    "Claim": {"left", "is_leaving", "leave", "abandon", "lose", "session_lost", "wait_first", "wait_turn", "end_block"},
     "HeldLease": {"ends_at"},
     "Job": {"end_block"},
     "Leadership": {"leave"},

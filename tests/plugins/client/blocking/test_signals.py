@@ -3,7 +3,6 @@
 A trace function stands in for it, so that a seed chooses the bytecode. It also runs at those where CPython would not.
 """
 
-import dis
 import gc
 import os
 import sys
@@ -17,13 +16,13 @@ import trio.testing
 
 import trimaran
 from tests.plugins.client.blocking.ends import in_thread, nothing_pending, until
+from tests.plugins.client.blocking.signals import Signals
 from tests.plugins.client.ends import SOON_S
 from trimaran import recipes
 from trimaran_client.threads.crossing import Inbox
 
 pytestmark = pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
 
-_RETURNS = {dis.opmap[name] for name in ("RETURN_VALUE", "RETURN_CONST") if name in dis.opmap}
 #: A function runs a few bytecodes before its `try` can begin.
 _PROLOGUE_STEPS = 4
 TTL_S = 600
@@ -31,37 +30,6 @@ TTL_S = 600
 
 class Alarm(TimeoutError):
     """As a handler of SIGALRM raises it."""
-
-
-class Signals:
-    """Calls `handler` before the bytecode number `at` that the block runs outside this file."""
-
-    def __init__(self, at, handler):
-        self.at, self.handler, self.steps = at, handler, 0
-
-    def _enter_frame(self, frame, _event, _argument):
-        if frame.f_code.co_filename == __file__ or frame.f_code.co_name == "__del__":
-            return None
-        frame.f_trace_opcodes = True
-        return self._step
-
-    def _step(self, frame, event, _argument):
-        # Once a call returns to the program, an interruption is one of the program itself.
-        is_back = frame.f_back.f_code.co_filename == __file__ and frame.f_code.co_code[frame.f_lasti] in _RETURNS
-        if event == "opcode" and not is_back:
-            self.steps += 1
-            if self.steps == self.at:
-                self.handler()
-        return self._step
-
-    def run(self, work):
-        Signals.last, before = self, sys.gettrace()
-        sys._getframe().f_trace_opcodes = True  # Python 3.12 needs this before `settrace`
-        sys.settrace(self._enter_frame)
-        try:
-            work()
-        finally:
-            sys.settrace(before)
 
 
 # Each scenario gives the work to interrupt, and checks afterwards that it has left nothing.
@@ -210,12 +178,12 @@ def test_client_works_and_has_left_nothing_after_an_interruption_at_any_bytecode
         call_the_client()
         leases, calls = set(client.leases()), client.portal.calls
         with scenario(client, session) as work:
-            (counting := Signals(0, None)).run(work)
+            (counting := Signals(0, None, __file__)).run(work)
         for at in random.choices(range(1, counting.steps + 1), k=rounds):
             handlers = (lambda: interrupt(KeyboardInterrupt), lambda: interrupt(Alarm), call_the_client)
             with scenario(client, session) as work:
                 try:
-                    Signals(at, random.choice(handlers)).run(work)
+                    Signals(at, random.choice(handlers), __file__).run(work)
                 except (KeyboardInterrupt, Alarm):
                     interrupted += 1
             until(lambda: not client.get_prefix("left/") and set(client.leases()) <= leases)
@@ -234,7 +202,7 @@ def test_handler_can_close_the_client_during_a_call_or_while_it_closes(trimaran_
 
     for at in count(1, step):
         opened = trimaran.connect_blocking(trimaran_url)
-        (signals := Signals(at, opened.close)).run(work)
+        (signals := Signals(at, opened.close, __file__)).run(work)
         assert opened.portal.closed.is_done
         if signals.steps < at:
             break
@@ -257,7 +225,7 @@ def test_handler_that_closes_the_client_during_a_dequeue_loses_no_value(trimaran
         for at in count(1, step):
             queue.enqueue(b"value")
             with trimaran.connect_blocking(trimaran_url) as opened:
-                own, taken, signals = recipes.BlockingQueue(opened, tmp_path.name), [], Signals(at, handler)
+                own, taken, signals = recipes.BlockingQueue(opened, tmp_path.name), [], Signals(at, handler, __file__)
                 with suppress(SystemExit, trimaran.client.ClientClosed):
                     signals.run(lambda own=own, taken=taken: taken.append(own.dequeue()))
             assert (taken or [queue.dequeue(timeout_s=0)]) == [b"value"]

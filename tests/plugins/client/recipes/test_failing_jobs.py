@@ -14,6 +14,7 @@ from trimaran import Put, errors
 from trimaran.recipes import DeadLetter, JobLost, QueueEmpty, WorkQueue
 from trimaran_client import Client, RangePage
 from trimaran_client.backend import View
+from trimaran_client.queues import delivery
 from trimaran_client.queues.job_keys import RetryPolicy
 
 pytestmark = pytest.mark.anyio
@@ -286,7 +287,7 @@ async def test_delayed_job_waits_for_its_time(end, clock):
 async def test_waiting_consumer_notices_a_delayed_job_after_a_suspend(end, clock, monkeypatch):
     async def enqueue_and_suspend():
         await queue.enqueue(b"good", delay_s=3600)
-        monkeypatch.setattr(client, "txn", read := AsyncMock(wraps=client.txn))
+        monkeypatch.setattr(delivery, "read_together", read := AsyncMock(wraps=delivery.read_together))
         while read.call_count < 3:
             await anyio.sleep(0.01)
         clock.now += 3600

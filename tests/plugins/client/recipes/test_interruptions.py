@@ -284,6 +284,27 @@ async def test_cancelled_take_does_not_count_as_an_attempt(end, earlier):
             assert job.attempt == earlier + 1
 
 
+async def test_claim_that_is_applied_while_its_take_is_undone_counts_no_attempt(end):
+    class Overtaken(Gated):
+        late = None
+
+        async def do(self, op, *, endpoint=None):
+            if self.matches and self.matches(op):
+                self.late = op
+            result = await super().do(op)
+            if self.late:
+                await self.inner.do(self.late)
+            return result
+
+    async with client_of(end) as client:
+        await (queue := client.work_queue("q", attempts_max=1)).enqueue(b"")
+        (backend := Overtaken(client.backend)).close_gate(lambda op: op.compare)
+        await backend.cancel_at_gate(Client(backend).work_queue("q").take().__aenter__)
+        await finish_detached(backend)
+        async with queue.take(timeout_s=0) as job:
+            assert job.attempt == 1
+
+
 @pytest.mark.parametrize("anyio_backend", ["asyncio"])
 async def test_task_that_has_once_ignored_a_cancellation_still_learns_of_a_failed_release(end):
     async def work():

@@ -12,7 +12,7 @@ import pytest
 from tests.plugins.client.ends import SOON_S, End
 from tests.plugins.client.recipes.several import SHORTEST_TTL_S, clients, keys, until_keys
 from trimaran_client import Client, Delete, EventKind, Key, Put
-from trimaran_client.locks.claim import enter
+from trimaran_client.locks.entering import enter
 from trimaran_client.locks.mutex import LockLost, Mutex
 from trimaran_client.locks.session import SessionLost
 
@@ -298,7 +298,7 @@ async def test_waiter_whose_key_is_deleted_with_the_holders_does_not_acquire(end
     async with clients(end) as [client, other], client.lock(end.key("lock")) as lock, other.session() as session:
         entered = await enter(session, prefix, b"", LockLost, "lock")
         assert entered is not None
-        entered.claim._watching.cancel()
+        entered.claim._until_gone = anyio.sleep_forever
 
         async def wait() -> None:
             with pytest.raises(LockLost):

@@ -79,6 +79,29 @@ async def test_lock_takes_two_writes_and_a_job_four(end, use, expected):
 
 
 @both
+async def test_use_of_a_spare_lease_starts_no_task(end, monkeypatch, use):
+    monkeypatch.setattr("trimaran_client.locks.block.UNWATCHED_S", 600)
+    monkeypatch.setattr("trimaran_client.detached.GRACE_S", 600)
+    async with client_of(end) as client:
+        first = await lease_of(use, client)
+        with monkeypatch.context() as patch:
+            for module in ("tasks", "detached"):
+                patch.setattr(f"trimaran_client.{module}.spawn", None)
+            assert await lease_of(use, client) == first
+
+
+@both
+async def test_orphaned_spare_lease_is_neither_revoked_nor_reused(end, use):
+    async with client_of(end) as client:
+        first = await lease_of(use, client)
+        async with use(client) as held:
+            await held.session.orphan()
+        assert await lease_of(use, client, name="other") != first
+        await client.backend.detached_calls.workers.drain()
+        assert (await client.get(held.key)).lease == first
+
+
+@both
 async def test_keys_on_the_sessions_lease_end_with_the_block(end, use):
     async with client_of(end) as client:
         await lease_of(use, client)

@@ -205,6 +205,16 @@ BUGS = [
         "one holder|session kept",
     ),
     (
+        Mutation(
+            "a claim never waits",
+            "trimaran_client.locks.claim:Claim._move_to",
+            "moved(self._state, state)",
+            "State.HELD if state is State.WAITING else moved(self._state, state)",
+        ),
+        lambda plan: has(plan, "lock"),
+        "one holder",
+    ),
+    (
         Mutation("a semaphore admits one more", RECIPES + "semaphore:Permit._wait", "== self._limit", "> self._limit"),
         lambda plan: has(plan, "semaphore"),
         "one holder",

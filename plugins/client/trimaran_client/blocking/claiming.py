@@ -1,0 +1,83 @@
+"""Locks and jobs whose usual case runs on the calling thread (../locks/block.py).
+
+The block's task in the client's thread is only registered. It starts if the claim must wait, fails, lasts or is
+interrupted, or if the client closes, and it continues from the claim's state.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import AbstractAsyncContextManager
+from math import inf
+from typing import Any, TypeVar
+
+from trimaran.api.errors import ApiError
+from trimaran.clock import monotonic
+from trimaran_client.base_client import BaseClient
+from trimaran_client.blocking.holding import Body, EnteredBlock
+from trimaran_client.blocking.routes import complete_here, until
+from trimaran_client.blocking.waiting import may_be_lost
+from trimaran_client.lifetime import NotOpen
+from trimaran_client.locks.block import ClaimBlock
+from trimaran_client.locks.deadline import responding_s
+from trimaran_client.locks.entering import Attempt
+from trimaran_client.outage import is_closed, is_inconclusive
+from trimaran_client.threads.portal import Portal
+from trimaran_client.timeouts import GRACE_S
+
+C = TypeVar("C")
+
+
+class EnteredClaim(EnteredBlock[C]):
+    """`here` is the client for the calling thread, if there is one."""
+
+    def __init__(self, portal: Portal[Any], make: Callable[[], ClaimBlock[C]], here: BaseClient | None) -> None:
+        self._block, self._here = (block := make()), here
+        super().__init__(portal, lambda: block)
+
+    def enter(self) -> C:
+        portal, block, began = self._portal, self._block, monotonic()
+        if self._here is None or may_be_lost():
+            return super().enter()
+        portal.check_may_wait()
+        portal.defer(self._call)
+        try:
+            if (session := block.borrow_lease(portal.thread_id)) and not portal.is_closing:
+                backend = until(self._here.backend, began + min(self._timeout_s, responding_s(block.timeout_s)))
+                if (value := complete_here(block.enter_directly(session, backend))) and not portal.is_closing:
+                    self._call.is_ordered = False
+                    self._entered.succeed(value)
+                    block.watch_later(portal.post)
+                    return value
+        except ApiError as error:
+            block.attempt = Attempt(error=error)
+        except NotOpen:
+            if not portal.is_closing:
+                raise
+        block.attempt, self._here = block.attempt._replace(spent_s=monotonic() - began), None
+        return super().enter()
+
+    def _leave(self, body: Body) -> bool:
+        block, began = self._block, monotonic()
+        if self._here and body[0] is None and not self._call.has_started and block.cancel_watch():
+            try:  # briefly, because nothing would notice a loss meanwhile
+                backend = until(self._here.backend, began + min(self._timeout_s, GRACE_S))
+                if complete_here(block.exit_directly(backend)) and block.session and block.session._close_directly():
+                    self._portal.withdraw(self._call)
+                    return False
+            except ApiError as error:
+                if not (is_inconclusive(backend, error) or is_closed(backend, error)):
+                    raise
+            block.attempt = Attempt(monotonic() - began)
+        self._portal.begin(self._call)
+        return super()._leave(body)
+
+    @property
+    def _timeout_s(self) -> float:
+        return self._block.client.backend.call_timeout_s or inf
+
+    async def _enter(self, manager: AbstractAsyncContextManager[C]) -> C:
+        if not (self._entered.is_done and self._block.session):
+            return await super()._enter(manager)
+        self._block.session._start_tasks()
+        return self._entered.value

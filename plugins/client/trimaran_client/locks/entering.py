@@ -1,0 +1,181 @@
+"""Creates the key of a claim. An attempt that is cancelled, rejected or timed out leaves no key behind.
+
+Source: etcd client/v3/concurrency/mutex.go, election.go and client/v3/experimental/recipes/key.go (keys and their order).
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Final, NamedTuple
+
+import anyio
+import anyio.lowlevel
+
+from trimaran.api.errors import ApiError, LeaseNotFound
+from trimaran_client.detached import check_not_abandoned, detached
+from trimaran_client.locks.claim import Claim
+from trimaran_client.locks.deadline import first_of
+from trimaran_client.locks.session import BaseSession, SessionLost
+from trimaran_client.locks.states import State
+from trimaran_client.outage import is_outage, until_known
+from trimaran_client.requests import Get, Key, Put, Txn
+from trimaran_client.system import SYSTEM
+from trimaran_client.timeouts import left_s, one_call
+from trimaran_client.values import KeyValue, RangePage, TxnResult
+
+
+class Attempt(NamedTuple):
+    """The time that a thread has spent on a request itself (block.py), and the error that it got."""
+
+    spent_s: float = 0.0
+    error: ApiError | None = None
+
+
+NO_ATTEMPT: Final = Attempt()
+
+
+@dataclass(frozen=True, slots=True)
+class Entered:
+    """`first` is the oldest key under the prefix; `found` is this claim's own key if it already existed."""
+
+    claim: Claim
+    first: KeyValue
+    found: KeyValue | None
+
+
+class Entry:
+    """A claim under `prefix`, with the same key as Go's clients: the lease's id in hex. An existing key is reused."""
+
+    def __init__(
+        self, session: BaseSession, prefix: bytes, value: bytes, lost_error: type[ApiError], what: str
+    ) -> None:
+        self.claim = Claim(session, prefix + b"%x" % session._lease.id, 0, lost_error, what)
+        self._prefix, self._value = prefix, value
+
+    def request(self, *, only_first: bool = False) -> Txn:
+        key, first = self.claim.key, first_of(self._prefix)
+        is_free = (Key.prefix(self._prefix) if only_first else Key(key)).create_revision == 0
+        return Txn((is_free,), (Put(key, self._value, self.claim._lease_id), first), (Get(key), first))
+
+    def apply(self, result: TxnResult, *, only_first: bool = False) -> Entered | None:
+        claim, oldest, found = self.claim, _only(result, 1), None if result else _only(result, 0)
+        if oldest is None or not (result or found) or (only_first and oldest.key != claim.key):
+            return None
+        claim._created(result.revision if found is None else found.create_revision)
+        if oldest.create_revision == claim.create_revision:
+            claim._move_to(State.HELD)
+        return Entered(claim, oldest, found)
+
+
+async def enter(
+    session: BaseSession,
+    prefix: bytes,
+    value: bytes,
+    lost_error: type[ApiError],
+    what: str,
+    *,
+    only_first: bool = False,
+) -> Entered | None:
+    """Create an Entry. With `only_first`, that happens only if there is no other key; otherwise the result is None."""
+    entry = Entry(session, prefix, value, lost_error, what)
+    return entry.apply(await create(entry.claim, entry.request(only_first=only_first)), only_first=only_first)
+
+
+async def enter_unique(session: BaseSession, prefix: bytes, lost_error: type[ApiError], what: str) -> Claim:
+    """Queue under `prefix` with a unique key, the time in nanoseconds. A session may have several."""
+    claim, _ = await enter_unique_and_read(session, prefix, lost_error, what, ())
+    return claim
+
+
+async def enter_unique_and_read(
+    session: BaseSession, prefix: bytes, lost_error: type[ApiError], what: str, reads: tuple[Get, ...]
+) -> tuple[Claim, TxnResult | None]:
+    """Like `enter_unique`, in a transaction that ends with `reads`. Its result is None if the response was lost."""
+    while True:
+        # A coarse clock returns the same time repeatedly.
+        key = prefix + b"/%d" % (SYSTEM.unix_time_ns() + next(SYSTEM.serial_numbers))
+        request = Txn((Key(key).version == 0,), (Put(key, b"", session._lease.id), *reads), (Get(key),))
+        result = await create(claim := Claim(session, key, 0, lost_error, what), request)
+        if revision := _own_revision(result, claim._lease_id):  # otherwise another client chose the same nanosecond
+            claim._created(revision)
+            return claim, result or None
+
+
+async def create(claim: Claim, request: Txn, earlier: Attempt | None = None) -> TxnResult:
+    """Send a request that creates the claim's key or else reads it. Apply the result before the next `await`.
+
+    If this fails, no key remains. Only a ClaimBlock passes `earlier`: it then revokes the lease, so it needs no task.
+    """
+    await anyio.lowlevel.checkpoint_if_cancelled()
+    session, key, lease_id = claim.session, claim.key, claim._lease_id
+    session.check()
+    session.reserve(key)
+    try:
+        what = f"creating {key.decode(errors='backslashreplace')}"
+        with one_call(session.client.backend, what, earlier.spent_s if earlier else 0):
+            await session.leftovers.until_cleared(key)
+            session.check()
+            result = await _send(session, key, lease_id, request, earlier)
+        if session._lease.id != lease_id:  # another task has restarted the session, which revoked the lease
+            raise LeaseNotFound
+    except SessionLost:
+        raise
+    except LeaseNotFound:
+        if lease_id == session._lease.id:
+            session.lose()
+        raise SessionLost(f"the session's lease {lease_id:x} no longer exists") from None
+    finally:
+        session.forget(key)
+    return result
+
+
+async def _send(session: BaseSession, key: bytes, lease_id: int, request: Txn, earlier: Attempt | None) -> TxnResult:
+    """Repeat the request until its result is known. The key is busy until that is returned or undone."""
+    backend, leftovers = session.client.backend, session.leftovers
+    free, failures = leftovers.occupy(key), [earlier.error] if earlier and earlier.error else []
+
+    async def attempt() -> TxnResult:
+        check_not_abandoned()
+        try:
+            if failures:
+                raise failures.pop()
+            return await backend.txn(request)
+        except BaseException as error:
+            if not (isinstance(error, ApiError) and error.retry_safe):
+                leftovers.expect(key, lease_id)
+            raise
+
+    def repeats(error: ApiError) -> bool:
+        return is_outage(backend, error) and not error.retry_safe and left_s() > 0
+
+    async def send() -> TxnResult:
+        try:
+            return await until_known(backend, attempt, repeats)
+        except BaseException:
+            free()
+            raise
+
+    async def undo(result: TxnResult) -> None:
+        try:
+            if revision := _own_revision(result, lease_id):
+                await leftovers.delete(key, revision)
+        finally:
+            free()
+
+    result = await (send() if earlier else detached(backend, send, undo, hand_over=True))
+    free()
+    return result
+
+
+def _own_revision(result: TxnResult, lease_id: int) -> int:
+    """The create revision of the key that a request has created or found; 0 if the lease has no such key."""
+    if result:
+        return result.revision
+    found = _only(result, 0)
+    return found.create_revision if found is not None and found.lease == lease_id else 0
+
+
+def _only(result: TxnResult, index: int) -> KeyValue | None:
+    page = result.results[index]
+    assert isinstance(page, RangePage)
+    return page.kvs[0] if page.kvs else None

@@ -1,0 +1,43 @@
+"""The states of a claim (claim.py): a lock, a permit, a leadership, a job or a periodic run. Pure.
+
+A claim changes its state before it sends a request, so the state says what an interruption may have left behind.
+Being lost is not a state (loss.py): it can happen in any of them, it outlasts the release, and another thread reports it.
+"""
+
+from __future__ import annotations
+
+from enum import Enum, auto
+from typing import Final
+
+
+class State(Enum):
+    CREATING = auto()  #: Its key may exist, now or later.
+    WAITING = auto()  #: Its key exists, but it is not its turn yet.
+    HELD = auto()
+    ACKNOWLEDGING = auto()
+    ACK_FAILED = auto()  #: The end of the block must not acknowledge the job without that call's operations.
+    DONE = auto()  #: The job is deleted, but its claim still exists.
+    RELEASING = auto()
+    DOUBTFUL = auto()  #: The release got no result in time. The session or its lease's end deletes the key.
+    RELEASED = auto()
+
+
+#: The key may be gone, so `check` fails.
+LEAVING: Final = (State.RELEASING, State.DOUBTFUL, State.RELEASED)
+_ENDS: Final = (State.RELEASING, State.RELEASED)
+TRANSITIONS: Final[dict[State, tuple[State, ...]]] = {
+    State.CREATING: (State.WAITING, State.RELEASED),
+    State.WAITING: (State.HELD, *_ENDS),
+    State.HELD: (State.ACKNOWLEDGING, *_ENDS),
+    State.ACKNOWLEDGING: (State.DONE, State.ACK_FAILED, State.HELD, *_ENDS),
+    State.ACK_FAILED: (State.ACKNOWLEDGING, *_ENDS),
+    State.DONE: _ENDS,
+    State.RELEASING: (State.DOUBTFUL, State.RELEASED),
+    State.DOUBTFUL: _ENDS,
+    State.RELEASED: (),
+}
+
+
+def moved(state: State, target: State) -> State:
+    """Return the next state. A step that another has overtaken, such as a response after the release, changes nothing."""
+    return target if target in TRANSITIONS[state] else state

@@ -1,0 +1,40 @@
+"""A trace function that stands in for a signal handler."""
+
+import dis
+import sys
+
+_RETURNS = {dis.opmap[name] for name in ("RETURN_VALUE", "RETURN_CONST") if name in dis.opmap}
+
+
+class Signals:
+    """Calls `handler` before the bytecode number `at` that the block runs outside the file `program`."""
+
+    def __init__(self, at, handler, program):
+        self.at, self.handler, self.program, self.steps = at, handler, program, 0
+
+    def _enter_frame(self, frame, _event, _argument):
+        if frame.f_code.co_filename in (__file__, self.program) or frame.f_code.co_name == "__del__":
+            return None
+        frame.f_trace_opcodes = True
+        return self._step
+
+    def _step(self, frame, event, _argument):
+        # Once a call returns to the program, an interruption is one of the program itself.
+        is_back = (
+            frame.f_back.f_code.co_filename in (__file__, self.program)
+            and frame.f_code.co_code[frame.f_lasti] in _RETURNS
+        )
+        if event == "opcode" and not is_back:
+            self.steps += 1
+            if self.steps == self.at:
+                self.handler()
+        return self._step
+
+    def run(self, work):
+        Signals.last, before = self, sys.gettrace()
+        sys._getframe().f_trace_opcodes = True  # Python 3.12 needs this before `settrace`
+        sys.settrace(self._enter_frame)
+        try:
+            work()
+        finally:
+            sys.settrace(before)
