@@ -8,9 +8,9 @@ binding.py         which async object an adapter calls in this process
 adapters.py        what all classes here are built from
 followers.py       adapters that open at their first use in each process
 acquiring.py       adapters for methods that acquire or release
+routes.py          which thread runs a call
 pool.py            connections on which a calling thread does its own I/O
 direct.py          unary calls over those
-routes.py          which thread runs a call
 claiming.py        locks and jobs on the calling thread
 calling.py         calls of any RPC
 watching.py        scans, watches and leases

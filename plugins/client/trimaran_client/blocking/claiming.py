@@ -13,6 +13,7 @@ from typing import Any, TypeVar
 
 from trimaran.api.errors import ApiError
 from trimaran.clock import monotonic
+from trimaran_client.backend import Backend
 from trimaran_client.base_client import BaseClient
 from trimaran_client.blocking.holding import Body, EnteredBlock
 from trimaran_client.blocking.routes import complete_here, until
@@ -21,7 +22,7 @@ from trimaran_client.lifetime import NotOpen
 from trimaran_client.locks.block import ClaimBlock
 from trimaran_client.locks.deadline import responding_s
 from trimaran_client.locks.entering import Attempt
-from trimaran_client.outage import is_closed, is_inconclusive
+from trimaran_client.outage import is_closed
 from trimaran_client.threads.portal import Portal
 from trimaran_client.timeouts import GRACE_S
 
@@ -33,6 +34,7 @@ class EnteredClaim(EnteredBlock[C]):
 
     def __init__(self, portal: Portal[Any], make: Callable[[], ClaimBlock[C]], here: BaseClient | None) -> None:
         self._block, self._here = (block := make()), here
+        self._failures: list[ApiError] = []
         super().__init__(portal, lambda: block)
 
     def enter(self) -> C:
@@ -43,13 +45,15 @@ class EnteredClaim(EnteredBlock[C]):
         portal.defer(self._call)
         try:
             if (session := block.borrow_lease(portal.thread_id)) and not portal.is_closing:
-                backend = until(self._here.backend, began + min(self._timeout_s, responding_s(block.timeout_s)))
+                backend = self._limited(self._here, responding_s(block.timeout_s))
                 if (value := complete_here(block.enter_directly(session, backend))) and not portal.is_closing:
                     self._call.is_ordered = False
                     self._entered.succeed(value)
                     block.watch_later(portal.post)
                     return value
         except ApiError as error:
+            if error not in self._failures:
+                raise
             block.attempt = Attempt(error=error)
         except NotOpen:
             if not portal.is_closing:
@@ -61,20 +65,20 @@ class EnteredClaim(EnteredBlock[C]):
         block, began = self._block, monotonic()
         if self._here and body[0] is None and not self._call.has_started and block.cancel_watch():
             try:  # briefly, because nothing would notice a loss meanwhile
-                backend = until(self._here.backend, began + min(self._timeout_s, GRACE_S))
+                backend = self._limited(self._here, GRACE_S)
                 if complete_here(block.exit_directly(backend)) and block.session and block.session._close_directly():
                     self._portal.withdraw(self._call)
                     return False
             except ApiError as error:
-                if not (is_inconclusive(backend, error) or is_closed(backend, error)):
+                if not (error in self._failures or is_closed(self._here.backend, error)):
                     raise
             block.attempt = Attempt(monotonic() - began)
         self._portal.begin(self._call)
         return super()._leave(body)
 
-    @property
-    def _timeout_s(self) -> float:
-        return self._block.client.backend.call_timeout_s or inf
+    def _limited(self, here: BaseClient, limit_s: float) -> Backend:
+        timeout_s = self._block.client.backend.call_timeout_s or inf
+        return until(here.backend, monotonic() + min(timeout_s, limit_s), self._failures)
 
     async def _enter(self, manager: AbstractAsyncContextManager[C]) -> C:
         if not (self._entered.is_done and self._block.session):

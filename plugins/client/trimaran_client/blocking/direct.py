@@ -15,6 +15,7 @@ from trimaran.clock import monotonic
 from trimaran_client import wire
 from trimaran_client.backend import CALL_METADATA, LEASE_KEEP_ALIVE, CallOptions, View
 from trimaran_client.blocking.pool import Pool
+from trimaran_client.blocking.routes import RecordsFailures
 from trimaran_client.blocking.waiting import call_in
 from trimaran_client.closed import ClientClosed
 from trimaran_client.expiring_rpc import ExpiringPut, ExpiringResult, send_expiring_without_loop
@@ -26,7 +27,7 @@ from trimaran_client.timeouts import Deadline, ending_at
 from trimaran_client.values import KeyValue, OpResult
 
 
-class DirectBackend(View):
+class DirectBackend(View, RecordsFailures):
     """Only for calls with one response. It blocks the calling thread, so its coroutines never wait for a loop."""
 
     def __init__(self, portal: Portal[Any], remote: RemoteBackend, pool: Pool, ends_at: float = inf) -> None:
@@ -85,21 +86,25 @@ class DirectBackend(View):
             if outcome is not None:
                 self._raise_unless_retried(outcome, path, ends_at - began, read_only=read_only)
         if monotonic() >= ends_at:
-            raise Deadline(f"{path} has timed out")
+            raise self._failed(Deadline(f"{path} has timed out"))
         return call_in(portal, self._in_task, path, request, ends_at, read_only=read_only)
 
     def _raise_unless_retried(self, error: ApiError, path: str, timeout_s: float, *, read_only: bool) -> None:
         if self._pool.is_closed:
             raise ClientClosed from error
         if error.code is StatusCode.DEADLINE_EXCEEDED and timeout_s < inf:
-            raise Deadline(f"{path} took longer than {round(timeout_s, 3):g} s") from error
+            raise self._failed(Deadline(f"{path} took longer than {round(timeout_s, 3):g} s")) from error
         adjust_retry_safe(error, path)
         if (
             classify_error(error, read_only=read_only, has_user=self._remote.caller.tokens.has_user)
             is RetryVerdict.RAISE
         ):
-            raise error
+            raise self._failed(error)
 
     async def _in_task(self, path: str, request: bytes, ends_at: float, *, read_only: bool) -> bytes:
-        with ending_at(ends_at):
-            return await self._remote.caller.unary(path, request, self._remote.options, read_only=read_only)
+        try:
+            with ending_at(ends_at):
+                return await self._remote.caller.unary(path, request, self._remote.options, read_only=read_only)
+        except ApiError as error:
+            self._failed(error)
+            raise

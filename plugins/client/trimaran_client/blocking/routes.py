@@ -16,9 +16,9 @@ from __future__ import annotations
 
 from collections.abc import Coroutine, Mapping
 from enum import Enum, auto
-from math import inf
 from typing import Any, Final, TypeVar, cast
 
+from trimaran.api.errors import ApiError
 from trimaran_client.backend import Backend
 from trimaran_client.namespace import NamespaceBackend
 
@@ -56,8 +56,23 @@ def complete_here(call: Coroutine[Any, Any, T]) -> T:
     raise AssertionError(f"{call} waits for a loop")
 
 
-def until(here: Any, ends_at: float) -> Backend:
-    """Give a backend of the calling thread a deadline. The calls of a signal handler would inherit CALL_DEADLINE."""
-    if ends_at < inf:
-        here = here.over(until(here.inner, ends_at)) if type(here) is NamespaceBackend else here.until(ends_at)
-    return cast(Backend, here)
+def until(here: Any, ends_at: float, failures: list[ApiError] | None = None) -> Backend:
+    """Give a backend of the calling thread a deadline. The calls of a signal handler would inherit CALL_DEADLINE.
+
+    `failures` gets the errors of its requests, which tells them from those that a signal handler raises.
+    """
+    if type(here) is NamespaceBackend:
+        return here.over(until(here.inner, ends_at, failures))
+    (limited := here.until(ends_at)).failures = failures
+    return cast(Backend, limited)
+
+
+class RecordsFailures:
+    """A backend of the calling thread; see `until`."""
+
+    failures: list[ApiError] | None = None
+
+    def _failed(self, error: ApiError) -> ApiError:
+        if self.failures is not None:
+            self.failures.append(error)
+        return error

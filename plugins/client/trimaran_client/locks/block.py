@@ -61,11 +61,11 @@ class ClaimBlock(AbstractAsyncContextManager[T], Generic[T]):
 
     def watch_later(self, in_loop: Callable[[Callable[[], None]], None]) -> None:
         """Have the session's tasks started if the block lasts. `in_loop` calls a function in the client's event loop."""
-        if (lease := self._spare) and self.session:
-            lease.keeper.unwatched[self.session._start_tasks] = lease_expiry.now() + UNWATCHED_S
+        if (lease := self._spare) and (session := self.session):
+            lease.keeper.unwatched[session._start_tasks] = lease_expiry.now() + UNWATCHED_S
             if not lease.is_usable:  # its keeper may have ended
                 self.cancel_watch()
-                in_loop(self.session._start_tasks)
+                in_loop(session._start_tasks)
             elif not lease.keeper.is_polling:
                 in_loop(lease.keeper.wake)
 

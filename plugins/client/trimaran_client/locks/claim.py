@@ -185,7 +185,6 @@ class Claim:
             return await clean_up(client.backend, f"releasing {self._what}", call, error=error)
         finally:
             if not self.left:
-                self._move_to(State.DOUBTFUL)
                 self.lose("its release may have been applied")
 
     async def _leave_directly(self, backend: Backend) -> bool:

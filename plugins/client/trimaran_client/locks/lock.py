@@ -9,12 +9,14 @@ from collections.abc import Callable, Coroutine
 from dataclasses import dataclass
 from datetime import timedelta
 from functools import partial, wraps
+from math import inf
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
 
 import anyio
 import anyio.lowlevel
 
+from trimaran.api.errors import DeadlineExceeded
 from trimaran_client.backend import Backend
 from trimaran_client.detached import try_in_place
 from trimaran_client.durations import seconds, whole_seconds
@@ -64,8 +66,8 @@ class LockBlock(ClaimBlock[Mutex]):
 
     def _record(self, session: BaseSession) -> Entry:
         self._mutex = Mutex(session, self._name, label=self._label)
-        self._entry = self._mutex._new_entry()
-        return self._entry
+        self._entry = entry = self._mutex._new_entry()
+        return entry
 
     async def enter_directly(self, session: BaseSession, backend: Backend) -> Mutex | None:
         entry = self._record(session)
@@ -94,7 +96,8 @@ class LockBlock(ClaimBlock[Mutex]):
         except BaseException as error:
             self.session = self._entry = None
             session._retire_lease()
-            await session.__aexit__(type(error), error, None)
+            with shared_deadline(self.client.backend, max_s=0 if isinstance(error, DeadlineExceeded) else inf):
+                await session.__aexit__(type(error), error, None)
             raise
 
     async def exit_directly(self, backend: Backend) -> bool:

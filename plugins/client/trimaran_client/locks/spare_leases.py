@@ -26,6 +26,7 @@ from trimaran_client.closed import running_loop
 from trimaran_client.detached import DetachedCalls
 from trimaran_client.forking import Process
 from trimaran_client.leasing import REUSABLE_TAG, HeldLease
+from trimaran_client.log_relay import LOG
 from trimaran_client.namespace import NamespaceBackend
 from trimaran_client.tasks import Stage, Tasks, spawn
 from trimaran_client.timeouts import GRACE_S
@@ -135,7 +136,10 @@ class Keeper:
                     self.is_polling = bool(self.unwatched)
             self.request_stop()
             await revocations.wait()
+        except Exception:
+            LOG.exception("the task that retires leases has failed")
         finally:
+            self.request_stop()
             self._calls.workers.discard(self)
             self.ended.set()
 

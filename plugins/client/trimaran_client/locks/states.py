@@ -17,23 +17,19 @@ class State(Enum):
     ACKNOWLEDGING = auto()
     ACK_FAILED = auto()  #: The end of the block must not acknowledge the job without that call's operations.
     DONE = auto()  #: The job is deleted, but its claim still exists.
-    RELEASING = auto()
-    DOUBTFUL = auto()  #: The release got no result in time. The session or its lease's end deletes the key.
+    RELEASING = auto()  #: Its key may be gone, so `check` fails.
     RELEASED = auto()
 
 
-#: The key may be gone, so `check` fails.
-LEAVING: Final = (State.RELEASING, State.DOUBTFUL, State.RELEASED)
-_ENDS: Final = (State.RELEASING, State.RELEASED)
+LEAVING: Final = (State.RELEASING, State.RELEASED)
 TRANSITIONS: Final[dict[State, tuple[State, ...]]] = {
     State.CREATING: (State.WAITING, State.RELEASED),
-    State.WAITING: (State.HELD, *_ENDS),
-    State.HELD: (State.ACKNOWLEDGING, *_ENDS),
-    State.ACKNOWLEDGING: (State.DONE, State.ACK_FAILED, State.HELD, *_ENDS),
-    State.ACK_FAILED: (State.ACKNOWLEDGING, *_ENDS),
-    State.DONE: _ENDS,
-    State.RELEASING: (State.DOUBTFUL, State.RELEASED),
-    State.DOUBTFUL: _ENDS,
+    State.WAITING: (State.HELD, *LEAVING),
+    State.HELD: (State.ACKNOWLEDGING, *LEAVING),
+    State.ACKNOWLEDGING: (State.DONE, State.ACK_FAILED, State.HELD, *LEAVING),
+    State.ACK_FAILED: (State.ACKNOWLEDGING, *LEAVING),
+    State.DONE: LEAVING,
+    State.RELEASING: (State.RELEASED,),
     State.RELEASED: (),
 }
 

@@ -29,7 +29,7 @@ from trimaran_client.locks.deadline import responding_within
 from trimaran_client.locks.entering import NO_ATTEMPT
 from trimaran_client.locks.session import BaseSession, SessionClient
 from trimaran_client.locks.states import State
-from trimaran_client.outage import is_outage, retry_during_outage
+from trimaran_client.outage import is_outage, retry_during_outage, until_known
 from trimaran_client.queues.job import Job, JobPlace
 from trimaran_client.queues.job_keys import QueueKeys, RetryPolicy, Waiting
 from trimaran_client.queues.queue import QueueEmpty
@@ -109,9 +109,7 @@ class Delivery(ClaimBlock[Job]):
         job = cast(Job, self._job)
         if job._state is State.HELD and not job.lost:
             await job._ack_directly(backend)
-        with suppress(ApiError):  # revoking the lease ends the claim too
-            return job._state is State.DONE and await job._leave_directly(backend)
-        return False
+        return job._state is State.DONE and await job._leave_directly(backend)
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
@@ -235,11 +233,10 @@ class Delivery(ClaimBlock[Job]):
         """The consumer has not seen the job. Closing the session ends its claim, even one that is applied late."""
         session._retire_lease()
         try:
-            if job is not None and job._state is State.CREATING:
-                await job._forestall_claim()
             if job is not None and not job.left:
-                with anyio.move_on_after(CLEAN_UP_S / 2):  # a closing client must have time for the revocation
-                    await job._uncount_attempt()
+                # Leave a closing client time for the revocation, unless the cluster is known to be slow.
+                with anyio.move_on_after(session.ttl_s if job._state is State.CREATING else CLEAN_UP_S / 2):
+                    await until_known(self.client.backend, job._uncount_attempt, lambda error: not error.retry_safe)
         finally:
             await self._close(session, None)
 

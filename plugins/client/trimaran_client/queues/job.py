@@ -141,18 +141,17 @@ class Job(Claim):
     def _claiming(self, *ops: Op) -> Txn:
         return Txn((Key(self._place).exists, Key(self.key).missing), (Put(self.key, b"", self._lease_id), *ops))
 
-    async def _forestall_claim(self) -> None:
-        """Make a `_claim` fail that may still be on its way, by claiming the job without counting an attempt."""
-        if await self.session.client.do(self._claiming()):
-            self._end()
-
     async def _uncount_attempt(self) -> None:
+        """Undo the counting of `_claim`. Can be repeated."""
         client, counter, is_claimed = self.session.client, self._attempts, Key(self.key).lease == self._lease_id
+        if self._state is State.CREATING:  # that request may still be on its way: an uncounted claim makes it fail
+            await client.do(self._claiming())
         result = await client.txn(compare=[is_claimed], success=[Get(counter)])
         for kv in cast(RangePage, result.results[0]).kvs if result else ():
             earlier = _attempts_of(kv) - 1
             undo: Op = Put(counter, b"%d" % (kv.version + 1 - earlier)) if earlier else Delete(counter)
-            await client.txn(compare=[is_claimed, Key(counter).exists], success=[undo])
+            is_counted = Key(self.key).create_revision == kv.mod_revision, Key(counter).mod_revision == kv.mod_revision
+            await client.txn(compare=[is_claimed, *is_counted], success=[undo])
 
     async def _prepare(self) -> bool:
         """Deal with an earlier delivery that left the job in its place. Returns whether to deliver it.

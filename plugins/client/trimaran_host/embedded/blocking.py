@@ -8,11 +8,13 @@ from datetime import timedelta
 from functools import partial
 from typing import Any, NoReturn, TypeVar, Unpack
 
+from trimaran.api.errors import ApiError
 from trimaran.clock import monotonic
 from trimaran.hooks.loader import Plugins
 from trimaran.hooks.log import Logger
 from trimaran_client.backend import CallOptions
 from trimaran_client.blocking.client import OpenClient
+from trimaran_client.blocking.routes import RecordsFailures
 from trimaran_client.blocking.waiting import call_in
 from trimaran_client.client import Client
 from trimaran_client.durations import seconds
@@ -33,7 +35,7 @@ from trimaran_host.embedded.threaded import open_for_threads
 T = TypeVar("T")
 
 
-class ThreadBackend(PostedBackend):
+class ThreadBackend(PostedBackend, RecordsFailures):
     """Only for calls with one response. It blocks the calling thread, so its coroutines never wait for a loop."""
 
     def __init__(
@@ -67,10 +69,12 @@ class ThreadBackend(PostedBackend):
         call = self.start(path, request, done.release)
         try:
             if not done.acquire(timeout=patience_s):
-                raise self._inner.calls.timed_out()
+                raise self._failed(self._inner.calls.timed_out())
         except BaseException:
             self._posted.cancel(call)
             raise
+        if isinstance(call.error, ApiError):
+            self._failed(call.error)
         return call.result()
 
     async def stream(self, *call: object, **options: object) -> NoReturn:

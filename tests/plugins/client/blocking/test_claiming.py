@@ -96,7 +96,7 @@ def test_request_without_a_response_is_completed_and_has_no_late_effect(client, 
         late.append(request)
         if is_applied:
             await backend.do(request)
-        raise errors.ConnectionLost("unix://member", "reset")
+        raise backend._failed(errors.ConnectionLost("unix://member", "reset"))
 
     numbers, late = count(), []
     monkeypatch.setattr(type(client.binding.here.backend), "txn", txn)
@@ -105,6 +105,20 @@ def test_request_without_a_response_is_completed_and_has_no_late_effect(client, 
     with suppress(errors.LeaseNotFound):
         client.do(*late)
     assert not client.get_prefix("")
+
+
+@pytest.mark.parametrize(("use", "number"), [(lock, 0), (lock, 1), (job, 1), (job, 2), (job, 3)])
+def test_error_from_a_signal_handler_is_not_taken_for_that_of_the_request(client, monkeypatch, use, number):
+    async def txn(backend, request):
+        if next(numbers) == number:
+            raise errors.DeadlineExceeded("the handler's own call")
+        return await backend.do(request)
+
+    numbers = count()
+    monkeypatch.setattr(type(client.binding.here.backend), "txn", txn)
+    with pytest.raises(errors.DeadlineExceeded, match="handler"), use(client):
+        pass
+    assert_nothing_is_left(client, has_run=True)
 
 
 def test_closing_releases_an_unwatched_lock(server, caplog):

@@ -9,6 +9,7 @@ from itertools import count, islice
 import pytest
 
 from tests.system.mutations.inject import Mutation, mutated
+from trimaran_client.locks.claim import Claim
 from trimaran_client.locks.loss import Loss
 from trimaran_testing.sim.plan import make_plan
 from trimaran_testing.sim.plan_types import Kept, RunSettings
@@ -100,6 +101,21 @@ def test_killed_or_paused_worker_delays_a_periodic_job_only_until_its_lock_ends(
     target = "trimaran_client.periodic.worker:Worker._try_to_run"
     with mutated(Mutation("the lock outlasts its TTL", target, "job.ttl_s", "4 * job.ttl_s")):
         assert any(str(violation).startswith("no period skipped") for violation in map(run_with_worker_faults, plans))
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("asyncio", [False, True])
+@pytest.mark.parametrize(("role", "what"), [("lock", "lock"), ("work queue", "job")])
+def test_programs_take_claims_on_spare_leases(monkeypatch, role, what, asyncio):
+    def created(claim, revision):
+        if claim.session._unstarted:
+            seen.add(claim._what.split()[0])
+        original(claim, revision)
+
+    seen, original, settings = set(), Claim._created, replace(SETTINGS, asyncio=asyncio)
+    monkeypatch.setattr(Claim, "_created", created)
+    seeds = islice((seed for seed in count() if has(make_plan(seed, settings), role)), 15)
+    assert any(run(seed, settings).violation is None and what in seen for seed in seeds)
 
 
 #: By name: the plans that can show the fault, and its violation.

@@ -57,7 +57,8 @@ def _lock_objects(_world: object) -> dict[object, Lock]:
 
 async def _check_held(program: Program, lock: Lock, held: Mutex) -> None:
     found = await program.attempt("holder", lock.holder)
-    if found and not held.lost and found.value != Contender(str(program), held.session.lease_id, held.fencing_token):
+    lease_id = int(held.key.rpartition(b"/")[2], 16)  # reading it from the session would prevent its reuse
+    if found and not held.lost and found.value != Contender(str(program), lease_id, held.fencing_token):
         program.fail(LOCK_OBJECT, f"it holds the lock, but the holder is reported as {found.value}")
     with suppress(RuntimeError):
         with suppress(TimeoutError, ApiError):
@@ -128,6 +129,8 @@ async def _use(program: Program, kind: str, recipes: Sequence[Recipe]) -> None:
                 use = Use() if session is None else sessions.use(session, name)
                 waiting_s = program.recipe_limit_s(timeout_s)
                 limit_s = program.timeout_s if recipe is _tried_lock else waiting_s
+                if isinstance(block, Lock):
+                    await _use_briefly(program, block, name, limit_s)
                 entered = await program.attempt(f"acquire {kind}", block.__aenter__, limit_s)
                 sessions.note(use, entered)
                 if entered and entered.value is not None:
@@ -138,6 +141,16 @@ async def _use(program: Program, kind: str, recipes: Sequence[Recipe]) -> None:
                         await until_lost(program, entered.value, partial(_revoke, program, entered.value.held.key))
                     sessions.note(use, await leave(program, f"release {kind}", block, RELEASE_S * (1 + is_own)))
         await program.linger()
+
+
+async def _use_briefly(program: Program, lock: Lock, name: bytes, limit_s: float) -> None:
+    """Take the lock in quick succession, so that it passes its lease on."""
+    for _ in range(program.random.choice((0, 5))):
+        if not (entered := await program.attempt("acquire lock", lock.__aenter__, limit_s)):
+            return
+        with holding(Holder(program, name, partial(getattr, entered.value, "lost"), entered.value.held, ALL)):
+            pass
+        await leave(program, "release lock", lock, 2 * RELEASE_S)
 
 
 async def _hold(program: Program, name: bytes, held: Any, share: int, use: Use) -> None:
