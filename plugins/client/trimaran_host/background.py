@@ -14,7 +14,6 @@ import pickle
 import signal
 import threading
 import time
-from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
@@ -39,7 +38,7 @@ from trimaran_host.shared.notices import NoticeLog
 from trimaran_host.shared.participant import Participant
 from trimaran_host.shared.run_directory import RunDirectory, write_failure
 from trimaran_host.shared.terms import StoreConflictError, Terms
-from trimaran_host.sharing import POLL_S, RETRY_S, sharing, wait_for_lock
+from trimaran_host.sharing import IDLE_POLL_S, POLL_S, RETRY_S, sharing, wait_for_lock
 from trimaran_host.starting.logs import node_logger
 from trimaran_host.starting.program import run_node
 from trimaran_host.starting.sequence import has_other_members, is_alone, may_have_peers, not_protecting
@@ -53,9 +52,8 @@ from trimaran_support.log_output import drain_outputs
 _LOG_BYTES_MAX: Final = 4 << 20
 #: How long a stop may take before the process exits anyway. The files in deploy/ allow the same time.
 _STOP_S: Final = 30.0
-#: A short script waits for the host's exit. So for this long after it is ready, the host looks for clients more often.
-_EARLY_S: Final = 0.5
-_EARLY_POLL_S: Final = 0.005
+#: The pause between checks after a connection has closed. It then doubles, because the files change a moment later.
+_PAUSE_S_MIN: Final = 0.002
 _LOG: Final = logging.getLogger("trimaran")
 
 
@@ -140,7 +138,9 @@ class _Host:
         self.lock = LockFile(run.host_lock, lock)
         #: What a stop cancels: the whole start, which may wait for other members; later only the wait for the stop.
         self._until_stop = trio.CancelScope()
-        self._ready = threading.Event()
+        #: A client closes a connection just before it leaves, and so does a successor before it takes over.
+        self._disconnected = threading.Event()
+        self._pause_s_max = POLL_S
         self._watcher = Participant(run, terms, self.lock.fileno())
 
     async def run(self, resolved: Resolved) -> None:
@@ -179,10 +179,11 @@ class _Host:
             write_failure(self.lock, "")
             with suppress(OSError):  # then all of them count
                 run.waive(terms, not_protecting(node, resolved.config))
-            async with sharing(node, run, self.lock, is_programs_own=True, on_departure=lambda: launcher.upload_now()):
+            shared = sharing(node, run, self.lock, is_programs_own=True, on_departure=lambda: launcher.upload_now())
+            async with shared as frontend:
+                frontend.on_program_disconnect, self._pause_s_max = self._disconnected.set, IDLE_POLL_S
                 _LOG.info("ready version=%s", trimaran.__version__)
                 _report(None)
-                self._ready.set()
                 with self._until_stop:
                     await wait_for_rollback(run, node, terms)
                 await finish_downgrade(node)
@@ -196,7 +197,8 @@ class _Host:
 
     def watch(self) -> None:
         """On its own thread, so that the process ends even if a plugin or the disk blocks the node. It never takes over."""
-        for _ in self._polls():
+        pause_s = POLL_S
+        while True:
             self._rotate_log()
             try:
                 if (step := self._watcher.turn(self._role, is_pausing=True)) is not Step.WAIT:
@@ -204,21 +206,20 @@ class _Host:
             except (OSError, StartupError) as error:
                 _LOG.warning("clients_unknown reason=%s", error)
                 time.sleep(RETRY_S)
+            pause_s = self._pause(pause_s)
         _LOG.info("stopping: %s", "it is no longer needed" if step is Step.EXIT else "its lock was replaced or removed")
         os.kill(os.getpid(), signal.SIGTERM)
         time.sleep(_STOP_S)
         _LOG.error("the node has not stopped within %g s", _STOP_S)
         os._exit(1)
 
-    def _polls(self) -> Iterator[None]:
-        """Yields whenever a check is due, without end."""
-        while not self._ready.is_set():
-            yield
-            self._ready.wait(POLL_S)
-        early_until = time.monotonic() + _EARLY_S
-        while True:
-            yield
-            time.sleep(_EARLY_POLL_S if time.monotonic() < early_until else POLL_S)
+    def _pause(self, pause_s: float) -> float:
+        """Returns the next pause. A host without clients checks more often, because it is dismissed without a connection."""
+        if not self._disconnected.wait(pause_s):
+            return min(2 * pause_s, self._pause_s_max if self._watcher.facts.clients else POLL_S)
+        time.sleep(_PAUSE_S_MIN)  # limits the rate of checks
+        self._disconnected.clear()
+        return _PAUSE_S_MIN
 
     def _rotate_log(self) -> None:
         with suppress(OSError):  # the log continues in the same file

@@ -17,7 +17,7 @@ from trimaran_client.embedded.task_calls import LocalUnaryCall
 from trimaran_host.shared.earlier_releases import CLUSTER_VERSIONS, series
 from trimaran_host.shared.run_directory import RunDirectory
 from trimaran_host.shared.terms import Terms
-from trimaran_host.sharing import POLL_S, RETRY_S, wait_for_lock
+from trimaran_host.sharing import POLL_S, RETRY_S, poll_until, wait_for_lock
 
 _CLIENTS_POLL_S: Final = 1.0
 _DOWNGRADE_S: Final = 10.0
@@ -36,6 +36,8 @@ async def wait_for_rollback(run: RunDirectory, node: trimaran.node.Node, own: Te
     while True:
         await trio.sleep(_CLIENTS_POLL_S)
         try:
+            if not is_own_downgrade:
+                await poll_until(wanted, _CLIENTS_POLL_S)
             if (terms := await trio.to_thread.run_sync(wanted, abandon_on_cancel=True)) is None:
                 if is_own_downgrade:  # a newer client has joined meanwhile
                     is_own_downgrade = False

@@ -22,7 +22,7 @@ from trimaran_host.shared.participant import Participant
 from trimaran_host.shared.run_directory import RunDirectory
 from trimaran_host.shared.settings import comparable
 from trimaran_host.shared.terms import Terms
-from trimaran_host.sharing import patience, sharing
+from trimaran_host.sharing import patience, poll_until, sharing
 from trimaran_settings.backup_mark import HAD_BACKUP, is_unrelated_to_backup
 
 #: How often a server checks its run directory, and how long it waits for a removal to finish.
@@ -77,10 +77,8 @@ async def _share_until(node: Node, run: RunDirectory, terms: Terms, started: tri
 
 async def _until_removed(lock: LockFile, stopping: trio.Event) -> None:
     async def watch() -> None:
-        is_in_place = True
-        while is_in_place:
-            is_in_place = await trio.to_thread.run_sync(lock.is_in_place, abandon_on_cancel=True)
-            await trio.sleep(_REMOVAL_S)
+        await poll_until(lambda: not lock.is_in_place(), _REMOVAL_S)
+        await trio.sleep(_REMOVAL_S)
         nursery.cancel_scope.cancel()
 
     async with trio.open_nursery() as nursery:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager, suppress
 from functools import partial
@@ -30,7 +31,7 @@ from trimaran_support.sockets import bind_file
 POLL_S: Final = 0.05
 #: The pause after a failure, which is logged each time.
 RETRY_S: Final = 5.0
-_SWEEP_S: Final = 0.25
+IDLE_POLL_S: Final = 0.25
 #: The time limit for the last sweep, and for locks that clients hold only for a moment.
 _PATIENCE_S: Final = 2.0
 
@@ -38,7 +39,7 @@ _PATIENCE_S: Final = 2.0
 @asynccontextmanager
 async def sharing(
     node: Node, run: RunDirectory, lock: LockFile, *, is_programs_own: bool, on_departure: Callable[[], None]
-) -> AsyncIterator[None]:
+) -> AsyncIterator[EtcdFrontend]:
     """`lock` is the locked `host.lock`. Entering raises OSError, or a StartupError.
 
     If the node `is_programs_own`, it listens at once, and callers without credentials count as its embedding program.
@@ -60,12 +61,12 @@ async def sharing(
                 node.frontends.append(frontend)
                 nursery.start_soon(frontend.serve)
             nursery.start_soon(_repeat, node, partial(_listen_on_request, run, lock, listen))
-            nursery.start_soon(_repeat, node, partial(_sweep, node, run, lock))
+            nursery.start_soon(_repeat, node, partial(_sweep_when_due, node, run, lock))
             if "tasks.backup" in node.config.plugin_options:
                 nursery.start_soon(_repeat, node, partial(_notice_departures, run, set(), on_departure))
             if is_programs_own:
                 nursery.start_soon(_repeat, node, Counters(node, run, lock).serve)
-            yield
+            yield frontend
             nursery.cancel_scope.cancel()
         with trio.move_on_after(_PATIENCE_S):
             await _attempt(node, partial(_sweep, node, run, lock))
@@ -89,7 +90,7 @@ def _new_frontend(node: Node) -> EtcdFrontend:
 async def _repeat(node: Node, duty: Callable[[], Awaitable[None]]) -> None:
     while True:
         has_succeeded = await _attempt(node, duty)
-        await trio.sleep(_SWEEP_S if has_succeeded else RETRY_S)
+        await trio.sleep(IDLE_POLL_S if has_succeeded else RETRY_S)
 
 
 async def _attempt(node: Node, duty: Callable[[], Awaitable[None]]) -> bool:
@@ -101,6 +102,17 @@ async def _attempt(node: Node, duty: Callable[[], Awaitable[None]]) -> bool:
     return True
 
 
+async def poll_until(condition: Callable[[], object], pause_s: float = IDLE_POLL_S) -> None:
+    """On a thread, because the disk may hang. It also pauses there: waking the loop costs more than a check."""
+
+    def poll() -> None:
+        while not condition():
+            time.sleep(pause_s)
+            trio.from_thread.check_cancelled()
+
+    await trio.to_thread.run_sync(poll, abandon_on_cancel=True)
+
+
 async def _listen_on_request(run: RunDirectory, lock: LockFile, listen: Callable[[], None]) -> None:
     def take_request() -> bool:
         if not ((request := run.data_dir / SOCKET_REQUEST).exists() and lock.is_in_place()):
@@ -108,17 +120,25 @@ async def _listen_on_request(run: RunDirectory, lock: LockFile, listen: Callable
         request.unlink()
         return not run.socket.exists()
 
-    if await trio.to_thread.run_sync(take_request, abandon_on_cancel=True):  # on a thread, because the disk may hang
-        listen()
+    await poll_until(take_request)
+    listen()
 
 
 async def _notice_departures(run: RunDirectory, known: set[Path], on_departure: Callable[[], None]) -> None:
     """A container's host dies with its main process, so a client that leaves may be the last warning."""
-    present = set(await trio.to_thread.run_sync(run.client_files, abandon_on_cancel=True))
-    if known - present:
-        on_departure()
-    known.intersection_update(present)
-    known.update(present)
+
+    def has_departed() -> bool:
+        known.update(present := run.client_files())
+        known.difference_update(departed := known.difference(present))
+        return bool(departed)
+
+    await poll_until(has_departed)
+    on_departure()
+
+
+async def _sweep_when_due(node: Node, run: RunDirectory, lock: LockFile) -> None:
+    await poll_until(run.dead_clients)
+    await _sweep(node, run, lock)
 
 
 async def _sweep(node: Node, run: RunDirectory, lock: LockFile) -> None:

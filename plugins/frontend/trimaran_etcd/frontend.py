@@ -85,6 +85,7 @@ class EtcdFrontend:
                 if url
             )
         )
+        self.on_program_disconnect: Callable[[], None] = lambda: None
         self._served = served
         self._listeners = list(listeners)
         self._revocations = [each.tls.revocations for each in listeners if each.tls and each.tls.revocations]
@@ -300,6 +301,8 @@ class EtcdFrontend:
 
     def _ended(self, wire: ClientWire) -> None:
         del self._wires[wire]
+        if isinstance(wire.peer, ProgramAddress):
+            self.on_program_disconnect()
         if not self._wires:
             self._idle.set()
 
