@@ -38,7 +38,7 @@ REUSE_S_MAX: Final = 6.0
 UNWATCHED_S: Final = 0.01
 
 #: By client, process and event loop, so a forked child inherits none.
-_KEEPERS: Final[dict[Hashable, Keeper]] = {}
+_KEEPERS: Final[dict[Hashable, LeaseKeeper]] = {}
 #: For each client, by TTL: until when another use counts as following quickly.
 _BUSY_UNTIL: Final[WeakKeyDictionary[object, dict[int, float]]] = WeakKeyDictionary()
 
@@ -46,7 +46,7 @@ _BUSY_UNTIL: Final[WeakKeyDictionary[object, dict[int, float]]] = WeakKeyDiction
 class ReusableLease(HeldLease):
     """A lease that its user either passes on or exits. It has a `keeper` if it was ever usable."""
 
-    keeper: Keeper
+    keeper: LeaseKeeper
 
     def __init__(self, backend: Backend, ttl_s: int) -> None:
         super().__init__(_without_namespaces(backend), ttl_s, 0, revoke=True)
@@ -59,7 +59,7 @@ class ReusableLease(HeldLease):
         await super().__aenter__()
         if self.pool and calls and not calls.closing_at and _note_use(calls, self.ttl_s, began):
             self._retires_at = began + _reuse_s(self.ttl_s)
-            self.keeper = _KEEPERS.get((calls, Process.current, running_loop())) or Keeper(calls)
+            self.keeper = _KEEPERS.get((calls, Process.current, running_loop())) or LeaseKeeper(calls)
             self.keeper.retire_after(self, self._retires_at - lease_expiry.now())
         return self
 
@@ -85,7 +85,7 @@ class ReusableLease(HeldLease):
         return super()._new_id() & ~0xFFFF | REUSABLE_TAG
 
 
-class Keeper:
+class LeaseKeeper:
     """The one task of a client with usable leases. It retires them, and starts the tasks of claims that last.
 
     Implements workers.Stoppable. Any thread may change `idle` and `unwatched`.
