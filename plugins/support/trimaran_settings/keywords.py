@@ -68,7 +68,7 @@ def resolve(keywords: Mapping[str, Any], *, may_name_code: bool = True) -> Resol
     for field in overrides:
         # An object must not silently replace several settings of the file, such as those that require certificates.
         others = keywords if field.endswith("_s") else given
-        if both := [name for name in _settings_of(field) if name in others]:
+        if both := [name for name in _settings_of(field) if others.get(name) is not None]:
             raise ConfigError(f"{field} and {both[0]} set the same thing: use only {both[0]}")
     values = complete({"listen_client_urls": (), **given})
     config = node_config(given["plugin_options"], values, overrides, default_peer_urls=())

@@ -2,7 +2,7 @@
 
 `NodeSettings` gives type checkers the keywords of `open_node`. The flags of `trimaran serve`, its variables and the keys
 of a configuration file are derived from it. A setting goes to the field of NodeConfig with its name, unless it names
-another target, and has that field's default.
+another target, and has that field's default. A keyword whose value is None counts as omitted.
 """
 
 import logging
@@ -41,20 +41,20 @@ from trimaran_settings.targets import Field, Option, field_named
 
 P = TypeVar("P")
 
-Text = Annotated[str | PathLike[str] | Sequence[str], syntax.TEXT]
-Integer = Annotated[int | str, syntax.INTEGER]
-Boolean = Annotated[bool | str, syntax.BOOLEAN]
-Duration = Annotated[float | str | timedelta, syntax.DURATION]
-LongDuration = Annotated[float | str | timedelta, syntax.LONG_DURATION]
-Seconds = Annotated[float | str | timedelta, syntax.SECONDS]
-Milliseconds = Annotated[int | str | timedelta, syntax.MILLISECONDS]
-File = Annotated[str | PathLike[str] | Sequence[str], syntax.FILE]
-Directory = Annotated[str | PathLike[str], syntax.DIRECTORY]
-Urls = Annotated[str | Sequence[str], syntax.URLS]
-Options = Annotated[Sequence[str] | Mapping[str, Any], syntax.OPTIONS]
+Text = Annotated[str | PathLike[str] | Sequence[str] | None, syntax.TEXT]
+Integer = Annotated[int | str | None, syntax.INTEGER]
+Boolean = Annotated[bool | str | None, syntax.BOOLEAN]
+Duration = Annotated[float | str | timedelta | None, syntax.DURATION]
+LongDuration = Annotated[float | str | timedelta | None, syntax.LONG_DURATION]
+Seconds = Annotated[float | str | timedelta | None, syntax.SECONDS]
+Milliseconds = Annotated[int | str | timedelta | None, syntax.MILLISECONDS]
+File = Annotated[str | PathLike[str] | Sequence[str] | None, syntax.FILE]
+Directory = Annotated[str | PathLike[str] | None, syntax.DIRECTORY]
+Urls = Annotated[str | Sequence[str] | None, syntax.URLS]
+Options = Annotated[Sequence[str] | Mapping[str, Any] | None, syntax.OPTIONS]
 #: The name of an installed plugin, the path of a .py file, or a module.
 PluginName = str | PathLike[str] | ModuleType
-OnePlugin = Annotated[PluginName | P, syntax.PLUGIN]
+OnePlugin = Annotated[PluginName | P | None, syntax.PLUGIN]
 PluginList = Annotated[PluginName | Sequence[PluginName | P] | None, syntax.PLUGINS]
 
 #: Levels by etcd's names. Nothing is logged above error.
@@ -103,22 +103,22 @@ class Help(NamedTuple):
 class _PythonOnly(TypedDict, total=False):
     """Keywords that are not settings of their own. From `client_tls` on, they are earlier names for some."""
 
-    config_file: str | PathLike[str]
-    plugin_options: PluginOptions
-    client_tls: TlsFiles
-    peer_tls: PeerTlsFiles
-    learner_policy: LearnerPolicy
-    heartbeat_interval_s: float | timedelta
-    election_timeout_s: float | timedelta
-    watch_progress_notify_interval_s: float | timedelta
-    corrupt_check_time_s: float | timedelta
-    auth_token_ttl_s: float | timedelta
+    config_file: str | PathLike[str] | None
+    plugin_options: PluginOptions | None
+    client_tls: TlsFiles | None
+    peer_tls: PeerTlsFiles | None
+    learner_policy: LearnerPolicy | None
+    heartbeat_interval_s: float | timedelta | None
+    election_timeout_s: float | timedelta | None
+    watch_progress_notify_interval_s: float | timedelta | None
+    corrupt_check_time_s: float | timedelta | None
+    auth_token_ttl_s: float | timedelta | None
 
 
 class NodeSettings(_PythonOnly, total=False):
     """The flags of `trimaran serve` as keywords, with underscores. An embedded node listens only where it is told to."""
 
-    name: Annotated[str, syntax.TEXT, Help("Human-readable name of this member.")]
+    name: Annotated[str | None, syntax.TEXT, Help("Human-readable name of this member.")]
     data_dir: Annotated[Directory, Help("Directory for all data of this member.", None, shown="NAME.trimaran")]
     wal_dir: Annotated[
         Directory,
@@ -152,12 +152,12 @@ class NodeSettings(_PythonOnly, total=False):
     ]
     wrappers: Annotated[PluginList[WrapperPlugin], Help("Comma-separated storage wrappers, such as encrypted.")]
     transports: Annotated[
-        PluginName | Sequence[PluginName | TransportPlugin] | Mapping[str, PluginName | TransportPlugin],
+        PluginName | Sequence[PluginName | TransportPlugin] | Mapping[str, PluginName | TransportPlugin] | None,
         syntax.TRANSPORTS,
         Help("Comma-separated files of peer transports that are not installed. The scheme of a peer URL selects one."),
     ]
     frontend: Annotated[
-        PluginName | FrontendPlugin | Sequence[PluginName | FrontendPlugin],
+        PluginName | FrontendPlugin | Sequence[PluginName | FrontendPlugin] | None,
         syntax.ONE_OR_MORE_PLUGINS,
         Help(
             "Comma-separated plugins that serve clients. The first listens on --listen-client-urls, and each other "
@@ -195,7 +195,7 @@ class NodeSettings(_PythonOnly, total=False):
     ]
     initial_cluster: Annotated[Text, Help("Members of a new cluster: name=peer-url,...", shown="this member")]
     initial_cluster_state: Annotated[
-        str,
+        str | None,
         choice("new", "existing", "auto"),
         Help(
             "What a member without data does: new creates a cluster; existing joins one that has added this member; "
@@ -262,12 +262,12 @@ class NodeSettings(_PythonOnly, total=False):
     max_request_bytes: Annotated[Integer, Help("Maximum size of a request, in bytes.")]
     max_txn_ops: Annotated[Integer, Help("Maximum number of operations in a transaction.")]
     auto_compaction_mode: Annotated[
-        str | AutoCompactionMode,
+        str | AutoCompactionMode | None,
         choice("periodic", "revision", empty="periodic"),
         Help("What --auto-compaction-retention counts: time or revisions."),
     ]
     auto_compaction_retention: Annotated[
-        float | str | timedelta,
+        float | str | timedelta | None,
         RETENTION,
         Help(
             "History to keep: 30m, 1h or a number of hours, or a number of revisions. 0 disables compaction.",
@@ -302,7 +302,7 @@ class NodeSettings(_PythonOnly, total=False):
     ]
     max_learners: Annotated[Integer, Help("Maximum number of learners.")]
     learner_mode: Annotated[
-        str | LearnerMode,
+        str | LearnerMode | None,
         choice("manual", "auto-promote", "standby", "read-only"),
         Help(
             "When to promote this member if it is a learner: manual; auto-promote (once caught up); standby "
@@ -517,7 +517,7 @@ class NodeSettings(_PythonOnly, total=False):
         _FRONTEND,
     ]
     unix_socket_mode: Annotated[
-        str | int,
+        str | int | None,
         syntax.FILE_MODE,
         Help("Permissions of the unix:// sockets for clients; 0660 also admits the group.", shown="0600"),
         _FRONTEND,
@@ -547,7 +547,7 @@ class NodeSettings(_PythonOnly, total=False):
         _FRONTEND,
     ]
     metrics: Annotated[
-        str,
+        str | None,
         choice("basic", "extensive", empty="basic"),
         Help("Level of detail in /metrics: extensive adds histograms of call durations.", shown="basic"),
         _FRONTEND,
@@ -571,14 +571,14 @@ class NodeSettings(_PythonOnly, total=False):
         Option("frontend.etcd", "tracing.instance_id"),
     ]
     distributed_tracing_sampling_rate: Annotated[
-        int | str,
+        int | str | None,
         integer_range(0, 1_000_000),
         Help(
             "Number of traces to start per million calls. A caller's own sampled trace is always continued.", shown="0"
         ),
         Option("frontend.etcd", "tracing.sampling_rate"),
     ]
-    log_level: Annotated[str, choice(*LOG_LEVELS, empty="info"), Help("Minimum level to log.", shown="info")]
+    log_level: Annotated[str | None, choice(*LOG_LEVELS, empty="info"), Help("Minimum level to log.", shown="info")]
     log_outputs: Annotated[
         Text,
         Help(
@@ -588,7 +588,9 @@ class NodeSettings(_PythonOnly, total=False):
         ),
     ]
     log_format: Annotated[
-        str, choice("json", "console", empty=""), Help("Log format.", shown="console on a terminal, json otherwise")
+        str | None,
+        choice("json", "console", empty=""),
+        Help("Log format.", shown="console on a terminal, json otherwise"),
     ]
 
 

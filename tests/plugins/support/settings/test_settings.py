@@ -12,6 +12,7 @@ import sys
 import tomllib
 from dataclasses import fields, make_dataclass, replace
 from datetime import timedelta
+from typing import get_args, get_type_hints
 
 import pytest
 from click.testing import CliRunner
@@ -144,6 +145,16 @@ def test_no_setting_exists_in_one_form_only():
     derived |= {"keeps_history", "keeps_alarm", "keeps_version"}
     assert node_fields - targets == {"learner_policy", "plugin_options", *derived}
     assert PYTHON_ONLY - node_fields == {"config_file"}
+
+
+@pytest.mark.parametrize("name", [*SETTINGS, *sorted(PYTHON_ONLY)])
+def test_none_is_a_valid_keyword_value_and_means_unset(name):
+    assert type(None) in get_args(get_type_hints(trimaran.client.NodeSettings)[name])
+    assert resolve({name: None}) == resolve({})
+
+
+def test_none_does_not_conflict_with_the_earlier_name_of_a_setting():
+    assert resolve({"election_timeout": None, "election_timeout_s": 3}) == resolve({"election_timeout_s": 3})
 
 
 def test_defaults_are_the_same_in_every_layer():
