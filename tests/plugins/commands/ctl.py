@@ -52,10 +52,12 @@ def _text(data: bytes) -> str:
 
 
 @contextmanager
-def process(server: Server, *words: str, stdin: int = subprocess.DEVNULL) -> Iterator[subprocess.Popen[str]]:
+def process(
+    server: Server, *words: str, stdin: int = subprocess.DEVNULL, launcher: tuple[str, ...] = ()
+) -> Iterator[subprocess.Popen[str]]:
     """`trimaran` in its own process: for commands that exit on a signal, or run other programs."""
     started = subprocess.Popen(
-        [sys.executable, "-m", "trimaran", "--endpoints", server.url, *words],
+        [*launcher, sys.executable, "-m", "trimaran", "--endpoints", server.url, *words],
         env=_environment(),
         stdin=stdin,
         stdout=subprocess.PIPE,

@@ -169,6 +169,46 @@ def test_program_has_no_input_and_may_leave_a_process_in_the_background(store, n
         assert ended(command) == (0, "alive\n", "")
 
 
+def subreaper(store, *words):
+    """The command adopts orphans, as a container's first process does. 36 is PR_SET_CHILD_SUBREAPER."""
+    if sys.platform != "linux":
+        pytest.skip("only Linux has subreapers")
+    script = (
+        "import ctypes, sys; assert ctypes.CDLL(None).prctl(36, 1, 0, 0, 0) == 0; os.execv(sys.argv[1], sys.argv[1:])"
+    )
+    return process(store, *words, launcher=tuple(python(script)))
+
+
+#: Creates orphans, and waits until they are reaped: a zombie still accepts signals.
+ORPHANS = "for pid in $(for _ in 1 2 3; do (sleep 600 >&- & echo $!); done); do while kill -9 $pid 2>&-; do sleep 0.01; done; done"
+
+
+@pytest.mark.parametrize("store", ["server", "directory"], indirect=True)
+def test_orphans_are_reaped_while_the_program_runs(store, name):
+    with subreaper(store, "lock", name, "--", "sh", "-c", f"{ORPHANS}; exit 7") as command:
+        assert ended(command) == (7, "", "Error: exit status 7\n")
+
+
+def test_orphans_are_reaped_after_a_signal_has_ended_the_program(store, name):
+    child = f"trap '' TERM; echo ready; while kill -0 $$ 2>&-; do sleep 0.01; done; {ORPHANS}; echo reaped"
+    with subreaper(store, "lock", name, "--", "sh", "-c", f"({child}) & wait") as command:
+        assert lines(command, 1) == ["ready"]
+        command.terminate()
+        assert ended(command)[:2] == (255, "reaped\n")
+    assert store.client.get_prefix(name).count == 0
+
+
+def test_watch_reaps_orphans_after_each_program(store, name, tmp_path):
+    first = store.client.put(name, b"1").revision
+    store.client.put(name, b"2")
+    file = tmp_path / "pid"
+    script = f"if [ -e {file} ]; then kill -0 $(cat {file}) || exit 7; exit 8; fi\n"
+    script += f"pid=$(sleep 600 >&- & echo $!); echo $pid >{file}; kill -9 $pid\n"
+    script += "until grep -q zombie /proc/$pid/status; do sleep 0.01; done"
+    with subreaper(store, "watch", f"--rev={first}", name, "--", "sh", "-c", script) as command:
+        assert "exit status 7" in ended(command)[2]
+
+
 def test_nested_command_passes_its_own_key(store, name):
     inner = [
         sys.executable,

@@ -17,6 +17,8 @@ import termios
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 
+from trimaran_cli.ctl.orphans import reap_orphans
+
 NEEDS_TERMINAL = (signal.SIGTTIN, signal.SIGTTOU)
 _ENDING = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT)
 #: Runs with every signal blocked. When its input ends, it writes the numbers of those that were sent to it.
@@ -97,6 +99,11 @@ class Job:
                 self._process.returncode = os.waitstatus_to_exitcode(status)
                 self._interrupt_caller()
         return self._process.returncode
+
+    def reap(self, other_child: subprocess.Popen[bytes]) -> None:
+        """Reap adopted processes: as zombies, they would still count as members of the group."""
+        own = [each.pid for each in (other_child, self._sentinel) if each and each.poll() is None]
+        reap_orphans([*own, self._process.pid] if self._process.returncode is None else own)
 
     def _interrupt_caller(self) -> None:
         typed = self._end_sentinel() & {signal.SIGINT, signal.SIGQUIT}

@@ -90,6 +90,7 @@ class _Supervisor:
                 if number != signal.SIGCHLD:
                     self._job.forward(number)
                 scope.deadline = min(scope.deadline, trio.current_time() + 0.01)
+        self._job.reap(self._watchdog)
 
     def _is_lost(self) -> bool:
         return self._mutex.lost or self._left_s() <= self._grace_s or self._watchdog.poll() == 0

@@ -11,7 +11,7 @@ import os
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any
+from typing import Any, ClassVar
 
 import click
 import trio
@@ -23,6 +23,7 @@ from trimaran_cli.ctl.exits import EXIT_BAD_ARGS, EXIT_INTERRUPTED, EXIT_INVALID
 from trimaran_cli.ctl.flags import Settings, command
 from trimaran_cli.ctl.gotext import quote, split_line
 from trimaran_cli.ctl.grammar import flag
+from trimaran_cli.ctl.orphans import reap_orphans
 from trimaran_cli.ctl.printer import emit, show, unsupported
 from trimaran_cli.ctl.printer_json import message_value
 from trimaran_cli.ctl.printer_keys import kv_lines
@@ -103,6 +104,8 @@ class WatchPrinter:
     #: Whether the watch is active, as far as known here.
     open: bool = False
     _header: pb.ResponseHeader = field(default_factory=pb.ResponseHeader)
+    #: In all watches: with --interactive, their programs run concurrently.
+    _programs_running: ClassVar[int] = 0
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Runs until the server has ended the watch, and prints the reason.
@@ -167,10 +170,15 @@ class WatchPrinter:
             "ETCD_WATCH_KEY": quote(event.kv.key),
             "ETCD_WATCH_VALUE": quote(event.kv.value),
         }
+        WatchPrinter._programs_running += 1
         try:
             done = await trio.run_process(list(self.program), env=environment, check=False)
         except OSError as error:
             raise Failed(f"command {list(self.program)} error ({error})") from error
+        finally:
+            WatchPrinter._programs_running -= 1
+        if not WatchPrinter._programs_running:
+            reap_orphans()
         if done.returncode:
             raise Failed(f"command {list(self.program)} error (exit status {done.returncode})")
 
