@@ -13,6 +13,7 @@ from pathlib import Path
 #: By audience. `a.b.*` is a package with all its modules. Any other entry is one module, or one name in a module.
 PUBLIC = {
     "applications": ["trimaran", "trimaran.client", "trimaran.errors", "trimaran.recipes"],
+    "Django projects": ["trimaran_django", "trimaran_django.testing"],
     "plugins": [
         "trimaran.hooks.*",
         "trimaran.api.*",

@@ -1,9 +1,6 @@
 """The quick start's service for Django. In this folder: gunicorn wsgi --workers 3 --threads 8 --graceful-timeout 5"""
 
 import json
-import logging
-import os
-import time
 from dataclasses import dataclass
 
 from django.http import HttpResponse, StreamingHttpResponse
@@ -11,6 +8,7 @@ from django.urls import path
 from django.views.decorators.http import require_POST
 
 import trimaran
+from trimaran_django import store
 
 
 @dataclass(frozen=True)
@@ -19,7 +17,6 @@ class Flags:
     orders_per_minute: int = 10
 
 
-store = trimaran.open_store_blocking(os.getenv("STORE", "data"), backup_url=os.getenv("BACKUP_URL"))
 flags = store.typed(Flags).live("flags", default=Flags())
 orders = store.work_queue("orders", attempts_max=10, retry_delay_s=10)
 
@@ -30,27 +27,20 @@ def order(request, item):
         return HttpResponse("the shop is closed", status=503)
     if store.increment(f"rate/{request.META['REMOTE_ADDR']}", ttl_s=60) > flags.value.orders_per_minute:
         return HttpResponse("too many orders", status=429)
-    orders.enqueue(json.dumps(item).encode())
+    orders.enqueue_on_commit(json.dumps(item).encode())
     return HttpResponse("accepted", status=202)
 
 
-def ship_one():
-    with orders.take() as job, store.lock("locks/printer"):
+def ship(job):
+    with store.lock("locks/printer"):
         print("label:", job.value.decode())
         job.ack(trimaran.Put(f"shipped/{job.id}", job.value))
 
 
-def ship():
-    while True:
-        try:
-            ship_one()
-        except trimaran.client.ClientClosed:  # the worker is exiting
-            return
-        except Exception:
-            logging.exception("shipping failed")
-            time.sleep(1)
+orders.consume(ship)
 
 
+@store.periodic("jobs/report", every=24 * 3600)
 def report():
     print(f"{store.delete_prefix('shipped/').deleted} orders were shipped since the last report")
 

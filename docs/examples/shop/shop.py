@@ -1,9 +1,8 @@
-import asyncio
 import json
-import logging
 import os
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
+from functools import partial
 
 from fastapi import FastAPI, Header, HTTPException, Request
 from fastapi.responses import StreamingResponse
@@ -22,7 +21,6 @@ async def lifespan(_app):
     async with (
         trimaran.open_store(os.getenv("STORE", "data"), backup_url=os.getenv("BACKUP_URL")) as store,
         store.typed(Flags).live("flags", default=Flags()) as flags,
-        asyncio.TaskGroup() as tasks,
     ):
 
         @store.periodic("jobs/report", every=24 * 3600)
@@ -31,9 +29,8 @@ async def lifespan(_app):
             print(f"{cleared.deleted} orders were shipped since the last report")
 
         orders = store.work_queue("orders", attempts_max=10, retry_delay_s=10)
-        shipping = tasks.create_task(ship(store, orders))
+        orders.consume(partial(ship, store))
         yield {"store": store, "flags": flags, "orders": orders}
-        shipping.cancel()
 
 
 app = FastAPI(lifespan=lifespan)
@@ -50,15 +47,10 @@ async def order(item: str, request: Request):
     return "accepted"
 
 
-async def ship(store, orders):
-    while True:
-        try:
-            async with orders.take() as job, store.lock("locks/printer"):
-                print("label:", job.value.decode())
-                await job.ack(trimaran.Put(f"shipped/{job.id}", job.value))
-        except Exception:
-            logging.exception("shipping failed")
-            await asyncio.sleep(1)
+async def ship(store, job):
+    async with store.lock("locks/printer"):
+        print("label:", job.value.decode())
+        await job.ack(trimaran.Put(f"shipped/{job.id}", job.value))
 
 
 @app.get("/events")

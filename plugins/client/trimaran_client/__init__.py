@@ -31,7 +31,8 @@ asyncio_tasks.py       background tasks under asyncio
 system_tasks.py        background tasks under trio
 tasks.py               the background tasks of an object
 timeouts.py            the deadline of a call
-workers.py             stops periodic jobs and spare leases before their client closes
+in_progress.py         the jobs and runs that a stop waits for
+workers.py             stops background work before its client closes
 detached.py            interrupted calls, and clean-ups
 threads/               runs a client in a thread of its own
 
@@ -57,6 +58,7 @@ undo/                  `client.history` and `client.revert`
 base_client.py         all of these as methods
 
 locks/                 sessions, locks, semaphores and elections
+background/            calls a program's function in the background
 queues/                queues and work queues
 periodic/              periodic jobs
 following/             local state that a watch keeps up to date

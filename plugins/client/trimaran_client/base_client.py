@@ -12,6 +12,7 @@ from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import TypeVar, overload
 
+import anyio
 from google.protobuf.message import Message
 
 from trimaran.api.errors import EmptyKey
@@ -20,7 +21,7 @@ from trimaran_client.auth import Auth
 from trimaran_client.backend import Backend
 from trimaran_client.cluster import Cluster
 from trimaran_client.counting import Counters
-from trimaran_client.detached import check_may_close
+from trimaran_client.detached import begin_closing
 from trimaran_client.durations import whole_seconds
 from trimaran_client.expiring import ExpiringPuts, checked_ttl
 from trimaran_client.expiring_rpc import ExpiringPut
@@ -80,7 +81,7 @@ class BaseClient:
             raise RuntimeError(
                 "aclose() is not supported here: this client closes with its `async with` block or its parent client"
             )
-        check_may_close(self.backend)
+        begin_closing(self.backend, anyio.get_current_task().coro)
         await self.closing()
 
     @property

@@ -98,17 +98,19 @@ class Client(SessionClient):
         *,
         ttl_s: int | timedelta = TTL_S,
         label: str | None = None,
+        stop_timeout_s: float | timedelta | None = None,
     ) -> PeriodicJob:
         """Run `function` once in each period, on one of the workers that make this call. Without it, returns a decorator.
 
         Args:
-            name: identifies the job across processes and deployments.
+            name: identifies the job across processes and deployments. It replaces this client's earlier job with that name.
             every: an interval, or a function that takes a time in UTC and returns the next scheduled time after it.
             function: ordinary or async. It takes no argument, or its `Run`.
             ttl_s: the TTL of each run's lock.
             label: as for a lock.
+            stop_timeout_s: how long a stop waits for the current run. By default, closing waits 5 s, and `stop` has no limit.
         """
-        job = PeriodicJob(self, name, every, ttl_s=ttl_s, label=label)
+        job = PeriodicJob(self, name, every, ttl_s=ttl_s, label=label, stop_timeout_s=stop_timeout_s)
         if function is not None:
             job.start(function)
         return job

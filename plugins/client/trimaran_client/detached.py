@@ -283,10 +283,11 @@ def _is_unwinding() -> bool:
     return bool(task and task.cancelling()) and isinstance(sys.exception(), asyncio.CancelledError)
 
 
-def check_may_close(backend: Owner) -> None:
-    """Raises RuntimeError in a periodic job of this client."""
+def begin_closing(backend: Owner, closer: object) -> None:
+    """Record the thread or task that closes the client. Raises RuntimeError in one of its workers."""
     if backend.detached_calls is not None:
         backend.detached_calls.workers.check_not_inside()
+        backend.detached_calls.workers.closers.append(closer)
 
 
 async def finish_detached(backend: Owner, *, wait: bool = True) -> None:

@@ -1,22 +1,41 @@
-"""The tasks that need a working client to stop: periodic/worker.py and locks/spare_leases.py."""
+"""What needs a working client to stop: background/worker.py, locks/spare_leases.py and the open blocks of `take`."""
 
 from __future__ import annotations
 
 from contextvars import ContextVar
+from datetime import timedelta
 from typing import Final, Protocol
 
 import anyio
 
-from trimaran_client.closed import running_loop
+from trimaran_client.closed import ClientClosed, running_loop
+from trimaran_client.durations import seconds
 from trimaran_client.forking import Process
+from trimaran_client.in_progress import POLL_S, Doer, Work, in_progress
+from trimaran_client.log_relay import LOG
 from trimaran_client.tasks import wait_uninterrupted
 
-#: How long a closing client lets a run continue. Docker allows 10 s for the whole shutdown.
+#: How long a closing client lets a run continue by default. Docker allows 10 s for the whole shutdown.
 DRAIN_S: Final = 5.0
+
+
+def checked_stop_timeout(stop_timeout_s: float | timedelta | None) -> float | None:
+    if (limit_s := seconds(stop_timeout_s)) is not None and not limit_s >= 0:
+        raise ValueError(f"stop_timeout_s must be 0 or more seconds, got {stop_timeout_s}")
+    return limit_s
+
+
+def drain_limit_s(stop_timeout_s: float | None) -> float:
+    return DRAIN_S if stop_timeout_s is None else stop_timeout_s
 
 
 class Stoppable(Protocol):
     ended: anyio.Event
+
+    @property
+    def drain_s(self) -> float:
+        """The time between `request_stop` and `interrupt`."""
+        ...
 
     def request_stop(self) -> None: ...
     def interrupt(self) -> None: ...
@@ -30,6 +49,9 @@ class Workers:
 
     def __init__(self) -> None:
         self._places: dict[Stoppable, tuple[Process, object]] = {}
+        self._draining: set[object] = set()
+        #: The threads or tasks that wait for the client to close, and so cannot finish their jobs.
+        self.closers: list[object] = []
 
     def add(self, worker: Stoppable) -> None:
         self._places[worker] = Process.current, running_loop()
@@ -40,28 +62,63 @@ class Workers:
     def check_not_inside(self) -> None:
         worker = CURRENT_WORKER.get()
         if worker and not worker.ended.is_set() and Process.current in self._places.get(worker, ()):
-            raise RuntimeError("a periodic job cannot close its own client, which waits for it: call the job's stop()")
+            raise RuntimeError(
+                "a periodic job or consumer cannot close its own client, which waits for it: call its stop()"
+            )
 
-    async def drain(self) -> None:
-        """Let the current runs end, and interrupt those that take too long."""
-        for worker in (workers := self._own()):
+    def may_take(self, doer: Doer) -> bool:
+        """False for a daemon while the main thread ends. Raises ClientClosed while closing. Work in progress may always."""
+        is_closing = doer.loop in self._draining
+        if not (is_closing or (doer.is_daemon and in_progress().is_exiting)):
+            return True
+        is_working = any(work.doer.identity in (doer.identity, CURRENT_WORKER.get()) for work in in_progress().all())
+        if is_closing and not is_working:
+            raise ClientClosed
+        return is_working
+
+    async def stop_all(self) -> None:
+        """Let the workers' current runs end, and interrupt those that take too long."""
+        ends_at = {worker: anyio.current_time() + worker.drain_s for worker in self._own()}
+        for worker in ends_at:
             worker.request_stop()
         try:
-            with anyio.move_on_after(DRAIN_S, shield=True):
-                for worker in workers:
+            for worker in sorted(ends_at, key=ends_at.__getitem__):
+                with anyio.CancelScope(deadline=ends_at[worker], shield=True):
                     await worker.ended.wait()
+                worker.interrupt()
         finally:
             self._interrupt()
 
-    async def finish(self, *, wait: bool) -> None:
-        """Waits without a limit for a function that does not stop, because its lock ends with the client."""
-        if not self._places:
-            return
+    async def drain(self) -> None:
+        """Stop the workers, and give the open blocks of `take` the same time."""
+        began = anyio.current_time() + in_progress().left_s(0)
+        self._draining.add(running_loop())
         try:
-            if wait:
+            await self.stop_all()
+            with anyio.CancelScope(shield=True):
+                while any(anyio.current_time() < began + work.limit_s for work in self._blocks()):  # noqa: ASYNC110
+                    await anyio.sleep(POLL_S)
+        finally:
+            self._draining.discard(running_loop())
+        for work in self._blocks():
+            LOG.warning("%s has not finished in time (stop_timeout_s), and will be delivered again", work.what)
+
+    def _blocks(self) -> list[Work]:
+        own = [work for work in in_progress().all() if work.owner is self and work.doer.loop == running_loop()]
+        skipped = *self._places.copy(), *self.closers, anyio.get_current_task().coro
+        return [work for work in own if work.doer.identity not in skipped]
+
+    async def finish(self, *, wait: bool) -> None:
+        """Waits without a limit for a periodic function that does not stop, because its lock ends with the client."""
+        try:
+            if wait and (self._places or in_progress().work):
                 await self.drain()
         finally:
-            await wait_uninterrupted(self._interrupt)
+            for key, work in in_progress().work.copy().items():
+                if work.owner is self and work.doer.loop == running_loop():
+                    in_progress().work.pop(key, None)
+            if self._places:
+                await wait_uninterrupted(self._interrupt)
 
     def _interrupt(self) -> list[anyio.Event]:
         for worker in (workers := self._own()):

@@ -2,10 +2,8 @@
 
 import re
 import shutil
-import subprocess
-import sys
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, suppress
 from itertools import count
 from threading import Event
 
@@ -17,37 +15,30 @@ from tests.plugins.client.host.shared.hosts import has_host, replace_host, until
 from tests.plugins.commands.composed import shell
 from tests.plugins.commands.ports import free_ports
 from tests.plugins.commands.s3_server import BUCKET, environment, seaweedfs
-from tests.project.examples.quickstart import EXAMPLES, GROW, PAGE, RESTORE, SERVERS, USE, every_version, ready
-from tests.servers import child_environment, free_port
+from tests.project.examples.quickstart import (
+    DJANGO_TEST,
+    EXAMPLES,
+    GROW,
+    PAGE,
+    RESTORE,
+    SERVERS,
+    USE,
+    every_version,
+    ready,
+    serving,
+)
 
 
 def test_page_shows_the_examples():
-    *service, test, opening, background = re.findall(r"```py\n(.*?)```", PAGE, re.DOTALL)
+    *service, test, settings = re.findall(r"```py\n(.*?)```", PAGE, re.DOTALL)
     assert "\n\n".join(service) == (EXAMPLES / "shop/shop.py").read_text()
     assert test == (EXAMPLES / "shop/test_shop.py").read_text()
-    assert opening in (EXAMPLES / "django_shop/shop.py").read_text()
-    assert background in (EXAMPLES / "django_shop/wsgi.py").read_text()
+    assert settings in (EXAMPLES / "django_shop/settings.py").read_text()
 
 
 @pytest.fixture(params=SERVERS)
 def folder(request, tmp_path):
     return shutil.copytree(EXAMPLES / request.param, tmp_path / request.param)
-
-
-@contextmanager
-def serving(folder, *flags, **variables):
-    port = free_port()
-    command = [sys.executable, "-m", *f"{SERVERS[folder.name]}{port}".split(), *flags]
-    given = child_environment() | {"HOME": str(folder), "XDG_RUNTIME_DIR": str(folder)} | variables
-    with (
-        (folder / "output").open("a") as output,
-        subprocess.Popen(command, cwd=folder, env=given, stdout=output) as server,
-        httpx.Client(base_url=f"http://127.0.0.1:{port}", timeout=60, trust_env=False) as http,
-    ):
-        try:
-            yield http
-        finally:
-            server.terminate()
 
 
 def shipped(http, number):
@@ -58,7 +49,8 @@ def shipped(http, number):
 
 @pytest.mark.long
 def test_its_own_tests_pass(folder):
-    assert "1 passed" in shell(folder, "pytest")
+    command, result = ("pytest", "1 passed") if folder.name == "shop" else (DJANGO_TEST, "Found 1 test")
+    assert result in shell(folder, command)
 
 
 @pytest.mark.long
@@ -102,9 +94,10 @@ def test_rolling_deployment_on_s3_under_load_loses_no_order(folder, tmp_path):
         http = stack.enter_context(serving(folder, **variables, STORE=name))
         return ready(http), stack
 
-    source = folder / "shop.py"
-    text = source.read_text().replace('getenv("BACKUP_URL")', 'getenv("BACKUP_URL"), backup_restore=True')
-    source.write_text(text.replace("orders_per_minute: int = 10", "orders_per_minute: int = 10**6"))
+    for source in folder.glob("*.py"):
+        text = source.read_text().replace("backup_url=", "backup_restore=True, backup_url=")
+        text = text.replace('"backup_url":', '"backup_restore": True, "backup_url":')
+        source.write_text(text.replace("orders_per_minute: int = 10", "orders_per_minute: int = 10**6"))
     accepted, routes, done = [], [], Event()
     with ExitStack() as containers, ThreadPoolExecutor() as pool:
         (tmp_path / "s3").mkdir()

@@ -49,7 +49,7 @@ _LIBRARIES = {
     "api.md": ("The etcd API", "Its messages, errors and checks, and the table of RPCs.", ("trimaran.api",)),
     "kernel.md": (
         "Other public modules",
-        "Plugin loading, and the types of the log, the state and the metrics.",
+        "Plugin loading, the types of the log, the state and the metrics, and the [Django integration](../django.md).",
         ("trimaran",),
     ),
 }

@@ -30,6 +30,7 @@ def test_every_package_is_an_entry_point_or_a_library() -> None:
     }
     libraries = {
         "trimaran_client",
+        "trimaran_django",
         "trimaran_h2",
         "trimaran_host",
         "trimaran_settings",

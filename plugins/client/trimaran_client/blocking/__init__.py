@@ -19,8 +19,8 @@ operating.py       `cluster`, `maintenance` and `auth`
 undoing.py         histories and reverts
 sessions.py        sessions, locks and elections
 lock.py            `client.lock`
+handles.py         periodic jobs and consumers
 queues.py          queues and work queues
-periodic.py        periodic jobs
 client.py          `BlockingClient`
 recipes.py         barriers, `stm` and snapshots
 prefix_recipes.py  mirrors, naming, caches and leasing

@@ -6,6 +6,7 @@ calls, including pending ones, raise ClientClosed.
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from datetime import timedelta
@@ -23,10 +24,10 @@ from trimaran_client.blocking.acquiring import acquiring, give_up_acquisitions, 
 from trimaran_client.blocking.adapters import Adapter, blocking, deriving, entering
 from trimaran_client.blocking.binding import Binding
 from trimaran_client.blocking.calling import BlockingBackend, BlockingResponses
+from trimaran_client.blocking.handles import BlockingPeriodicJob
 from trimaran_client.blocking.holding import Entering
 from trimaran_client.blocking.lock import BlockingLock
 from trimaran_client.blocking.operating import BlockingAuth, BlockingCluster, BlockingMaintenance
-from trimaran_client.blocking.periodic import BlockingPeriodicJob
 from trimaran_client.blocking.queues import BlockingPriorityQueue, BlockingQueue, BlockingWorkQueue
 from trimaran_client.blocking.routes import Route, complete_here, route_of, until
 from trimaran_client.blocking.sessions import BlockingClaim, BlockingElection, BlockingSession
@@ -37,7 +38,7 @@ from trimaran_client.blocking.watching import BlockingHeldLease, BlockingScan, B
 from trimaran_client.client import Client
 from trimaran_client.codec import Codec
 from trimaran_client.counting import UncontendedCounters
-from trimaran_client.detached import check_may_close
+from trimaran_client.detached import begin_closing
 from trimaran_client.expiring_rpc import NeedsLoop
 from trimaran_client.locks.session import TTL_S
 from trimaran_client.periodic.schedule import NextTime
@@ -245,11 +246,11 @@ class BlockingClient(Adapter[Client]):
         *,
         ttl_s: int | timedelta = TTL_S,
         label: str | None = None,
+        stop_timeout_s: float | timedelta | None = None,
     ) -> BlockingPeriodicJob:
         """Run `function` once in each period, on one of the workers that make this call. See Client.periodic."""
-        job = BlockingPeriodicJob.of(
-            self.binding.view(lambda client: client.periodic(name, every, ttl_s=ttl_s, label=label))
-        )
+        make = methodcaller("periodic", name, every, ttl_s=ttl_s, label=label, stop_timeout_s=stop_timeout_s)
+        job = BlockingPeriodicJob.of(self.binding.view(make))
         if function is not None:
             job.start(function)
         return job
@@ -274,7 +275,7 @@ class OpenClient(BlockingClient):
         """Revokes the leases that it holds. Threads blocked in a call raise ClientClosed."""
         portal = self.binding.latest().portal
         portal.check_may_wait()
-        check_may_close(self.binding.latest().inner.backend)
+        begin_closing(self.binding.latest().inner.backend, threading.current_thread())
         give_up_acquisitions(portal)
         portal.close_and_wait()
         if not portal.is_forked:

@@ -2,16 +2,23 @@
 
 from __future__ import annotations
 
+import threading
+from collections.abc import Callable
 from datetime import timedelta
 from functools import partial
 
+from trimaran_client.background.calling import JobFunction
 from trimaran_client.blocking.acquiring import acquiring, releasing
-from trimaran_client.blocking.adapters import Adapter, Forwarded, blocking, on_thread
+from trimaran_client.blocking.adapters import Adapter, Forwarded, blocking, on_thread, run_on_thread
 from trimaran_client.blocking.claiming import EnteredClaim
+from trimaran_client.blocking.handles import BlockingConsumer, drain_before_closing
 from trimaran_client.blocking.holding import Entering
 from trimaran_client.blocking.sessions import ClaimAdapter
 from trimaran_client.client import Client
+from trimaran_client.durations import seconds
+from trimaran_client.in_progress import POLL_S, Doer
 from trimaran_client.kinds import check_blocking
+from trimaran_client.queues.delivery import Delivery
 from trimaran_client.queues.job import Job
 from trimaran_client.queues.priority_queue import PriorityQueue
 from trimaran_client.queues.queue import Queue
@@ -52,7 +59,7 @@ class BlockingJob(ClaimAdapter[Job]):
 
 
 class BlockingWorkQueue(Adapter[WorkQueue]):
-    """`queue.enqueue(b"job")`, and `with queue.take() as job:` in any number of threads and processes."""
+    """`queue.enqueue(b"job")`, and `queue.consume(function)` or `with queue.take() as job:` in any thread or process."""
 
     def __init__(
         self,
@@ -63,6 +70,7 @@ class BlockingWorkQueue(Adapter[WorkQueue]):
         retry_delay_s: float | timedelta | None = None,
         retry_delay_max_s: float | timedelta | None = None,
         attempts_max: int | None = None,
+        stop_timeout_s: float | timedelta | None = None,
     ) -> None:
         check_blocking(client)
         make = partial(
@@ -72,6 +80,7 @@ class BlockingWorkQueue(Adapter[WorkQueue]):
             retry_delay_s=retry_delay_s,
             retry_delay_max_s=retry_delay_max_s,
             attempts_max=attempts_max,
+            stop_timeout_s=stop_timeout_s,
         )
         self.binding = client.binding.view(make)
         self._client = client
@@ -82,8 +91,27 @@ class BlockingWorkQueue(Adapter[WorkQueue]):
 
     def take(self, *, timeout_s: float | timedelta | None = None) -> Entering[BlockingJob]:
         """Wait for a job, and hold it during a block. See `WorkQueue.take`."""
-        block_type = partial(EnteredClaim, here=self._client.binding.current().here)
-        return Entering(self.portal, partial(self.inner.take, timeout_s=timeout_s), BlockingJob, block_type)
+        portal, queue = self.portal, self.inner
+
+        def make() -> Delivery:
+            thread = threading.current_thread()
+            doer = Doer(thread, portal.thread_id, thread.daemon)
+            delivery = queue._take(seconds(timeout_s), doer)
+            while not delivery._workers.may_take(doer):  # before its timeout begins, because the queue is not empty
+                threading.Event().wait(POLL_S)
+            return delivery
+
+        drain_before_closing(portal, queue._client.backend)
+        return Entering(portal, make, BlockingJob, partial(EnteredClaim, here=self._client.binding.current().here))
+
+    def consume(self, function: Callable[[BlockingJob], object]) -> BlockingConsumer:
+        """Add a consumer; see `WorkQueue.consume`. Each job has a worker thread, where an async function runs under asyncio."""
+        called, portal = JobFunction(function, has_own_loop=True, is_consumer=True), self.portal
+        drain_before_closing(portal, self.inner._client.backend)
+        portal.keep_open()
+        return BlockingConsumer(
+            portal, run_on_thread(portal, partial(self.inner._consume, called, partial(BlockingJob, portal)))
+        )
 
     enqueue_op = on_thread(WorkQueue.enqueue_op)
     count = blocking(WorkQueue.count)

@@ -91,6 +91,8 @@ class LeaseKeeper:
     Implements workers.Stoppable. Any thread may change `idle` and `unwatched`.
     """
 
+    drain_s = GRACE_S
+
     def __init__(self, calls: DetachedCalls) -> None:
         #: Ordered sets, by pool. They are only hints: `take` decides.
         self.idle: dict[Hashable, dict[ReusableLease, None]] = {}

@@ -2,8 +2,7 @@
 
 record.py    what the store keeps about a job
 schedule.py  when the next run is due
-exiting.py   delays the program's exit for a run
-calling.py   calls the program's function
+run.py       the argument of the program's function
 worker.py    one process's part: waits, takes the lock, and runs
 job.py       `client.periodic`
 """

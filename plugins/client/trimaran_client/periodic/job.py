@@ -6,23 +6,24 @@ from collections.abc import Callable
 from datetime import timedelta
 from typing import TypeVar
 
+from trimaran_client.background.calling import JobFunction
+from trimaran_client.background.handle import Handle
 from trimaran_client.durations import whole_seconds
 from trimaran_client.forking import Process
 from trimaran_client.kinds import check_async
 from trimaran_client.locks.mutex import encode_label
 from trimaran_client.locks.session import TTL_S, SessionClient
-from trimaran_client.periodic.calling import JobFunction
 from trimaran_client.periodic.record import LastRun, Record
 from trimaran_client.periodic.schedule import NextTime, Schedule
 from trimaran_client.periodic.worker import JobSettings, Worker
 from trimaran_client.requests import KeyLike, encode_key
 from trimaran_client.system import SYSTEM
-from trimaran_client.workers import CURRENT_WORKER
+from trimaran_client.workers import checked_stop_timeout
 
 F = TypeVar("F", bound=Callable[..., object])
 
 
-class PeriodicJob:
+class PeriodicJob(Handle):
     """The result of `client.periodic`. As a decorator, it is the same as `start`."""
 
     def __init__(
@@ -33,15 +34,17 @@ class PeriodicJob:
         *,
         ttl_s: int | timedelta = TTL_S,
         label: str | None = None,
+        stop_timeout_s: float | timedelta | None = None,
     ) -> None:
         check_async(client)
-        self._settings = JobSettings(client, encode_key(name), Schedule(every), whole_seconds(ttl_s), label)
+        super().__init__()
+        limit_s = checked_stop_timeout(stop_timeout_s)
+        self._settings = JobSettings(client, encode_key(name), Schedule(every), whole_seconds(ttl_s), label, limit_s)
         # Try the schedule now, so that mistakes are raised here, and not in the background.
         self._settings.schedule.first(SYSTEM.unix_time())
         encode_label(label)
         if not (isinstance(self._settings.ttl_s, int) and self._settings.ttl_s > 0):
             raise ValueError(f"ttl_s must be a positive whole number of seconds, got {ttl_s}")
-        self._workers: dict[Process, Worker] = {}
 
     def start(self, function: F) -> F:
         """Take part in the job, in the background, until `stop` or until the client closes. Returns `function`."""
@@ -54,13 +57,6 @@ class PeriodicJob:
         if (earlier := self._workers.get(Process.current)) and not earlier.ended.is_set():
             raise RuntimeError("the periodic job is already started: each function needs a job with its own name")
         self._workers[Process.current] = Worker(self._settings, function)
-
-    async def stop(self) -> None:
-        """Start no more runs in this process. Waits for its current run, unless that is the caller."""
-        if worker := self._workers.get(Process.current):
-            worker.request_stop()
-            if CURRENT_WORKER.get() is not worker:
-                await worker.ended.wait()
 
     async def last_run(self) -> LastRun | None:
         """The latest run on any worker; None before the first. Raises ValueError if its record is damaged."""

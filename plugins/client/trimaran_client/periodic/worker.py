@@ -1,10 +1,5 @@
 """One process's part in a periodic job. Between runs, it holds nothing and writes nothing.
 
-    state      what it does                                    `request_stop`    `interrupt`
-    idle       waits until the job is due and its lock free    ends it           ends it
-    starting   takes the lock, and stores the start            after the run     ends it
-    running    calls the function, and stores the result       after the run     the run counts as lost
-
 Invariants: the function is called only after this worker has replaced the record that made the job due, so no period
 starts twice. The lock is not released while the function runs.
 """
@@ -12,17 +7,20 @@ starts twice. The lock is not released while the function runs.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
-from contextvars import Context
+import os
+from collections import deque
 from functools import partial
-from typing import Final, NamedTuple, TypeVar, cast
+from typing import Final, NamedTuple, cast
+from weakref import WeakValueDictionary
 
 import anyio
 import anyio.lowlevel
 
-from trimaran.api.errors import ApiError, PermissionDenied
+from trimaran_client.background.calling import JobFunction
+from trimaran_client.background.worker import BaseWorker, described
 from trimaran_client.closed import ClientClosed
-from trimaran_client.leasing import LeaseLost
+from trimaran_client.forking import Process
+from trimaran_client.in_progress import Work, in_progress
 from trimaran_client.locks.claim import Claim
 from trimaran_client.locks.deadline import first_of
 from trimaran_client.locks.entering import enter
@@ -30,20 +28,22 @@ from trimaran_client.locks.mutex import LockLost, encode_label
 from trimaran_client.locks.session import SessionClient
 from trimaran_client.locks.waiting import until_deleted
 from trimaran_client.log_relay import LOG
-from trimaran_client.outage import RETRY_S, is_closed, is_outage, until_known
-from trimaran_client.periodic.calling import JobFunction
+from trimaran_client.namespace import unwrapped
+from trimaran_client.outage import until_known
 from trimaran_client.periodic.record import NEVER, SUFFIX, Record, utc
+from trimaran_client.periodic.run import Run
 from trimaran_client.periodic.schedule import RESOLUTION_S, Schedule
 from trimaran_client.requests import Compare, Get, Key, Put, fresh
 from trimaran_client.system import SYSTEM
-from trimaran_client.tasks import Stage, Tasks, spawn
+from trimaran_client.tasks import Tasks
 from trimaran_client.values import KeyValue, RangePage
 from trimaran_client.wall_clock import CLOCK_POLL_S
-from trimaran_client.workers import CURRENT_WORKER, Workers
+from trimaran_client.workers import drain_limit_s
 
-T = TypeVar("T")
-
-_ERROR_CHARACTERS_MAX: Final = 500
+#: The running workers, by process and full key. Each keeps its own list alive.
+_STARTED: Final[WeakValueDictionary[tuple[Process, bytes], deque[Worker]]] = WeakValueDictionary()
+#: The reloaders of Werkzeug and Django set one of these in the child that they restart.
+_RELOADER_VARIABLES: Final = ("WERKZEUG_RUN_MAIN", "RUN_MAIN")
 
 
 class JobSettings(NamedTuple):
@@ -52,6 +52,7 @@ class JobSettings(NamedTuple):
     schedule: Schedule
     ttl_s: int
     label: str | None
+    stop_timeout_s: float | None
 
     @property
     def key(self) -> bytes:
@@ -64,76 +65,62 @@ class JobSettings(NamedTuple):
         return stored, holder, result.revision
 
 
-class Worker:
-    """Starts its task."""
+class Worker(BaseWorker):
+    _INTERRUPTED = "Its run is interrupted, and will not be repeated"
 
     def __init__(self, job: JobSettings, function: JobFunction) -> None:
-        self._job = job
-        self._client = job.client
-        self._function = function
-        self._what = f"periodic job {job.name.decode(errors='backslashreplace')!r}"
-        self._whole, self._idle = anyio.CancelScope(), anyio.CancelScope()
-        self._running: Claim | None = None
-        self._is_stopping = False
+        what = f"periodic job {job.name.decode(errors='backslashreplace')!r}"
+        super().__init__(job.client.backend, function, what, job.key, job.stop_timeout_s)
+        self._job, self._client = job, job.client
         #: The time at which this worker started the last run of a finite schedule. If its clock is ahead, others continue.
         self._finished_at = NEVER
-        self._logged = ""
-        self.ended = anyio.Event()
-        spawn(self._work, Context(), self.interrupt, stage=Stage.FIRST)
-        self._workers = calls.workers if (calls := job.client.backend.detached_calls) else Workers()
-        self._workers.add(self)
+        is_reloaded = "true" in map(os.getenv, _RELOADER_VARIABLES)
+        self._parent_label = f"{SYSTEM.process_label().rpartition(':')[0]}:{os.getppid()}" if is_reloaded else None
+        self._namesakes = _STARTED.setdefault((Process.current, unwrapped(self._backend, job.key)[1]), deque())
+        for earlier in self._namesakes.copy():
+            self._supersede(earlier)
+        self._namesakes.append(self)
 
-    def request_stop(self) -> None:
-        self._is_stopping = True
-        self._idle.cancel()
+    @property
+    def drain_s(self) -> float:
+        """By default, a run gets its time again after the exit's own wait, as in earlier releases."""
+        return drain_limit_s(None) if self.stop_timeout_s is None else super().drain_s
 
-    def interrupt(self) -> None:
-        self.request_stop()
-        if self._running is None:
-            self._whole.cancel()
-        elif not self._running.lost:
-            text = "the client is closing; waiting for %s to end. Its run is interrupted, and will not be repeated"
-            LOG.warning(text, self._what)
-            self._running.lose("the client is closing")
+    def _supersede(self, earlier: Worker) -> None:
+        """Stop an earlier definition of the job. The lock keeps this one from overlapping its current run."""
+        is_same_client = earlier.workers is self.workers
+        if is_same_client and earlier._doer.loop == self._doer.loop:
+            LOG.info("%s replaces its earlier definition", self._what)
+            earlier.request_stop()
+        elif not earlier._is_stopping and (
+            is_same_client or {*earlier._backend.endpoints} & {*self._backend.endpoints}
+        ):
+            LOG.warning(
+                "%s also runs on another client in this process, perhaps with old code: close that client", self._what
+            )
+
+    def _warn_of_reloader(self, record: Record | None) -> None:
+        if record and record.last and record.last.label == self._parent_label:
+            self._parent_label = None
+            text = "%s also runs in the reloader's parent process, which keeps the old code: start it only if %s is set"
+            LOG.warning(text, self._what, " or ".join(_RELOADER_VARIABLES))
 
     async def _work(self) -> None:
-        CURRENT_WORKER.set(self)
         try:
-            with self._whole:
-                while not self._is_stopping:
-                    try:
-                        if stored := await self._while_idle(self._wait_until_due):
-                            await self._try_to_run(stored)
-                    except Exception as error:  # the schedule's function may raise anything
-                        await self._while_idle(partial(anyio.sleep, self._pause_after_s(error)))
+            await super()._work()
         finally:
-            self._workers.discard(self)
-            self.ended.set()
+            self._namesakes.remove(self)
 
-    async def _while_idle(self, wait: Callable[[], Awaitable[T]]) -> T | None:
-        with anyio.CancelScope() as self._idle:
-            if not self._is_stopping:
-                return await wait()
-        return None
-
-    def _pause_after_s(self, error: Exception) -> float:
-        """Logs each new error once."""
-        backend, text = self._client.backend, _described(error)
-        if isinstance(error, PermissionDenied):
-            text += f"; it needs to read and write the prefix {self._job.key!r}"
-        if text != self._logged:
-            LOG.warning("%s cannot run: %s", self._what, text)
-        self._logged = text
-        if not isinstance(error, ApiError):
-            return CLOCK_POLL_S
-        self._is_stopping |= is_closed(backend, error)
-        return RETRY_S if is_outage(backend, error) or isinstance(error, LeaseLost) else CLOCK_POLL_S
+    async def _run_next(self) -> None:
+        if stored := await self._while_idle(self._wait_until_due):
+            await self._try_to_run(stored)
 
     async def _wait_until_due(self) -> KeyValue:
         key, schedule = self._job.key, self._job.schedule
         while True:
             stored, holder, revision = await self._job.read()
             now, record = SYSTEM.unix_time(), Record.decode(stored.value) if stored else None
+            self._warn_of_reloader(record)
             if holder is not None:
                 await until_deleted(self._client, holder, revision)
             elif stored is None or record is None:
@@ -162,9 +149,13 @@ class Worker:
             started = job.schedule.started(record, now, label.decode(), claim.fencing_token)
             if await self._replace(claim, stored.value, started, claim.held):
                 self._running, self._finished_at = claim, now if started.next_at >= NEVER else NEVER
+                in_progress().work[self] = Work(
+                    self._what, self._doer, self.workers, drain_limit_s(self.stop_timeout_s)
+                )
                 try:
                     await self._run(claim, started)
                 finally:
+                    in_progress().work.pop(self, None)
                     self._running = None
 
     async def _run(self, claim: Claim, started: Record) -> None:
@@ -173,14 +164,14 @@ class Worker:
         try:
             async with Tasks() as tasks:
                 tasks.start_soon(self._warn_after, started.next_at - started.since)
-                await self._function.call(claim, utc(started.last.due_at))
+                await self._function.call(claim, Run(claim, utc(started.last.due_at)))
         except (Exception, asyncio.CancelledError) as error:  # the function may have awaited a cancelled task
             await anyio.lowlevel.checkpoint_if_cancelled()
             if claim.lost and isinstance(error, LockLost | ClientClosed):
                 LOG.warning("a run was interrupted: %s", error)
                 return
             LOG.exception("%s failed", self._what)
-            failure = _described(error)
+            failure = described(error)
         if claim.session.lost:
             LOG.warning("%s has outlasted its lock, so another run may have overlapped it", self._what)
         ended = started.last._replace(ended_at=SYSTEM.unix_time(), error=failure)
@@ -201,7 +192,3 @@ class Worker:
         send = partial(self._client.txn, compare=compare, success=[Put(key, value)], failure=[Get(key)])
         result = await until_known(self._client.backend, send, lambda _: not claim.lost)
         return bool(result) or any(kv.value == value for kv in cast(RangePage, result.results[0]))
-
-
-def _described(error: BaseException) -> str:
-    return f"{type(error).__name__}: {error}"[:_ERROR_CHARACTERS_MAX]

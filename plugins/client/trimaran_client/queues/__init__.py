@@ -7,5 +7,6 @@ priority_queue.py  a queue with priorities
 job_keys.py        where a work queue keeps its jobs
 job.py             a job that a consumer holds
 delivery.py        waits for the next job, and claims it
+consumer.py        passes each job to a function
 work_queue.py      delivers each job at least once
 """

@@ -22,7 +22,9 @@ import anyio.lowlevel
 
 from trimaran.api.errors import ApiError, LeaseNotFound
 from trimaran_client.backend import Backend
+from trimaran_client.closed import running_loop
 from trimaran_client.detached import Missed, clean_up, start_clean_up, try_in_place
+from trimaran_client.in_progress import Doer, Work, in_progress
 from trimaran_client.lifetime import Lifetime
 from trimaran_client.locks.block import ClaimBlock
 from trimaran_client.locks.deadline import responding_within
@@ -39,6 +41,7 @@ from trimaran_client.timeouts import CLEAN_UP_S, GRACE_S, left_s, shared_deadlin
 from trimaran_client.values import EventKind, RangePage, WatchCompacted
 from trimaran_client.wall_clock import CLOCK_POLL_S, CLOCK_SKEW_S
 from trimaran_client.watching import outlasting
+from trimaran_client.workers import Workers, drain_limit_s
 
 #: A consumer that has lost the race for the oldest job chooses among this many, so that the losers rarely collide again.
 _CANDIDATES: Final = 32
@@ -62,7 +65,7 @@ class _Front(NamedTuple):
 
 
 class Delivery(ClaimBlock[Job]):
-    """The result of `take`; can be entered once."""
+    """The result of `take`; can be entered once. Without a `doer`, it is for the task that enters it."""
 
     _job: Job | None = None
 
@@ -73,14 +76,17 @@ class Delivery(ClaimBlock[Job]):
         policy: RetryPolicy,
         ttl_s: int,
         timeout_s: float | None,
-        pauses_s: list[float] | None = None,
+        pauses_s: list[float],
+        stop_timeout_s: float | None,
+        doer: Doer | None,
     ) -> None:
         super().__init__(client, ttl_s, timeout_s)
         self._keys = keys
         self._name = keys.all[:-1].decode(errors="backslashreplace")
-        self._policy = policy
+        self._policy, self._stop_timeout_s, self._doer = policy, stop_timeout_s, doer
+        self._workers = calls.workers if (calls := client.backend.detached_calls) else Workers()
         #: A take that gets no job leaves its pause here for the next.
-        self._pauses_s = [] if pauses_s is None else pauses_s
+        self._pauses_s = pauses_s
         self._pause_s = 0.0
         with suppress(IndexError):  # another thread could overtake a check
             self._pause_s = self._pauses_s.pop()
@@ -90,9 +96,16 @@ class Delivery(ClaimBlock[Job]):
     async def enter_directly(self, session: BaseSession, backend: Backend) -> Job | None:
         if free := (await self._front(backend)).free:
             await self._claim(session, backend, free[0])
-        return job if (job := self._job) and job._state is State.HELD else None
+        return self._deliver(job) if (job := self._job) and job._state is State.HELD else None
+
+    def _deliver(self, job: Job) -> Job:
+        """Record the job as in progress, so that a stop waits for it."""
+        what = f"job {job.id} of {self._name!r}"
+        in_progress().work[job] = Work(what, cast(Doer, self._doer), self._workers, drain_limit_s(self._stop_timeout_s))
+        return job
 
     async def __aenter__(self) -> Job:
+        self._doer = self._doer or Doer(anyio.get_current_task().coro, running_loop(), is_daemon=False)
         spent_s, what = self.attempt.spent_s, f"no job was taken from {self._name}"
         deadline = math.inf if self.timeout_s is None else anyio.current_time() + self.timeout_s - spent_s
         with self._lifetime.opening(), responding_within(self.timeout_s, what, spent_s):
@@ -103,13 +116,15 @@ class Delivery(ClaimBlock[Job]):
                     self._pauses_s.append(self._pause_s)
                 raise
         self.watch_later(operator.call)
-        return job
+        return self._deliver(job)
 
     async def exit_directly(self, backend: Backend) -> bool:
         job = cast(Job, self._job)
         if job._state is State.HELD and not job.lost:
             await job._ack_directly(backend)
-        return job._state is State.DONE and await job._leave_directly(backend)
+        if has_left := job._state is State.DONE and await job._leave_directly(backend):
+            in_progress().work.pop(job, None)
+        return has_left
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
@@ -133,7 +148,10 @@ class Delivery(ClaimBlock[Job]):
                     job.session._retire_lease()
                 job._end()
                 self.cancel_watch()
-                await self._close(job.session, error)
+                try:
+                    await self._close(job.session, error)
+                finally:
+                    in_progress().work.pop(job, None)
 
     async def _take(self, deadline: float) -> Job:
         if self.session and (job := await self._claim_one([])):  # a thread has begun
@@ -168,6 +186,8 @@ class Delivery(ClaimBlock[Job]):
             if len(claims) <= self._claims_max or not any(page.more for page in pages):
                 break
             self._claims_max = len(claims) + _CLAIMS_MARGIN
+        if self._doer and not self._workers.may_take(self._doer):
+            return _Front([], claims.revision, _PAUSE_S_MAX)
         claimed = {kv.key.removeprefix(keys.claims) for kv in claims}
         new, *timed = ([job for job in map(keys.waiting, page) if job and job.id not in claimed] for page in pages)
         now = SYSTEM.unix_time()
@@ -231,12 +251,13 @@ class Delivery(ClaimBlock[Job]):
 
     async def _give_back(self, session: BaseSession, job: Job | None) -> None:
         """The consumer has not seen the job. Closing the session ends its claim, even one that is applied late."""
+        in_progress().work.pop(job, None)
         session._retire_lease()
         try:
             if job is not None and not job.left:
                 # Leave a closing client time for the revocation, unless the cluster is known to be slow.
                 with anyio.move_on_after(session.ttl_s if job._state is State.CREATING else CLEAN_UP_S / 2):
-                    await until_known(self.client.backend, job._uncount_attempt, lambda error: not error.retry_safe)
+                    await until_known(self.client.backend, job._uncount_attempt, lambda _: True)
         finally:
             await self._close(session, None)
 

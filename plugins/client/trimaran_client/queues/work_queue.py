@@ -5,18 +5,26 @@ job_keys.py has the layout, delivery.py chooses the next job, and job.py ends a 
 
 from __future__ import annotations
 
+import inspect
+from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import timedelta
+from functools import partial
 from typing import Final, TypedDict
 
+from trimaran_client.background.calling import JobFunction
 from trimaran_client.durations import seconds, whole_seconds
+from trimaran_client.in_progress import Doer
 from trimaran_client.kinds import check_async
 from trimaran_client.locks.session import SessionClient
+from trimaran_client.queues.consumer import Consumer, ConsumingWorker, JobForThread
 from trimaran_client.queues.delivery import Delivery, read_together
+from trimaran_client.queues.job import Job
 from trimaran_client.queues.job_keys import QueueKeys, RetryPolicy
 from trimaran_client.requests import Delete, Get, Key, KeyLike, Put, encode_key, prefix_bounds
 from trimaran_client.system import SYSTEM
 from trimaran_client.timeouts import one_call
+from trimaran_client.workers import checked_stop_timeout
 
 #: How long a dead consumer keeps its job.
 JOB_TTL_S: Final = 10
@@ -35,14 +43,16 @@ class WorkQueueOptions(TypedDict, total=False):
     retry_delay_s: float | timedelta | None
     retry_delay_max_s: float | timedelta | None
     attempts_max: int | None
+    stop_timeout_s: float | timedelta | None
 
 
 class WorkQueue:
-    """`await queue.enqueue(b"job")`, and `async with queue.take() as job:` in any number of consumers.
+    """`await queue.enqueue(b"job")`, and `queue.consume(function)` or `async with queue.take() as job:` in any process.
 
     A job is available again at the latest `ttl_s` after its consumer dies. A job that fails waits for `retry_delay_s`,
     which doubles with each attempt up to `retry_delay_max_s`. By default, the delay grows from 1 s to `ttl_s`, or to 64
     times a given `retry_delay_s`. After `attempts_max` deliveries, a job becomes a dead letter.
+    A stop waits `stop_timeout_s` for a job in progress. By default, closing waits 5 s, and `Consumer.stop` has no limit.
     """
 
     def __init__(
@@ -54,6 +64,7 @@ class WorkQueue:
         retry_delay_s: float | timedelta | None = None,
         retry_delay_max_s: float | timedelta | None = None,
         attempts_max: int | None = None,
+        stop_timeout_s: float | timedelta | None = None,
     ) -> None:
         check_async(client)
         ttl_s = whole_seconds(ttl_s)
@@ -61,7 +72,7 @@ class WorkQueue:
             raise ValueError(f"ttl_s must be positive, got {ttl_s}")
         self._client = client
         self._keys = QueueKeys(encode_key(name))
-        self._ttl_s = ttl_s
+        self._ttl_s, self._stop_timeout_s = ttl_s, checked_stop_timeout(stop_timeout_s)
         self._pauses_s: list[float] = []
         self._policy = RetryPolicy.of(ttl_s, seconds(retry_delay_s), seconds(retry_delay_max_s), attempts_max)
 
@@ -97,7 +108,25 @@ class WorkQueue:
         cancelled, without one. Entering waits out an outage. After `timeout_s` it raises QueueEmpty, or the outage's
         error; with 0 it tries once. Exiting raises JobLost if it is too late for the acknowledgement.
         """
-        return Delivery(self._client, self._keys, self._policy, self._ttl_s, seconds(timeout_s), self._pauses_s)
+        return self._take(seconds(timeout_s), None)
+
+    def _take(self, timeout_s: float | None, doer: Doer | None) -> Delivery:
+        return Delivery(
+            self._client, self._keys, self._policy, self._ttl_s, timeout_s, self._pauses_s, self._stop_timeout_s, doer
+        )
+
+    def consume(self, function: Callable[[Job], object]) -> Consumer:
+        """Add a consumer, which calls `function` with one job at a time, in the background, as the body of a `take` block.
+
+        It logs errors, and continues until `stop` or until the client closes. An async function runs in this event loop,
+        and is cancelled if its job is lost. An ordinary one runs in a thread, and calls the job's methods without `await`.
+        """
+        adapt = (lambda job: job) if inspect.iscoroutinefunction(function) else JobForThread
+        return self._consume(JobFunction(function, has_own_loop=False, is_consumer=True), adapt)
+
+    def _consume(self, function: JobFunction, adapt: Callable[[Job], object]) -> Consumer:
+        backend, take = self._client.backend, partial(self._take, None)
+        return Consumer(ConsumingWorker(backend, self._keys.all, take, function, adapt, self._stop_timeout_s))
 
     async def dead_letters(self, *, limit: int = 0, after: str = "") -> list[DeadLetter]:
         """The dead letters in order of their IDs. To read them in pages, pass a `limit`, and the last ID as `after`."""

@@ -1,5 +1,6 @@
+from trimaran_client.blocking.handles import BlockingConsumer as BlockingConsumer
+from trimaran_client.blocking.handles import BlockingPeriodicJob as BlockingPeriodicJob
 from trimaran_client.blocking.lock import BlockingLock as BlockingLock
-from trimaran_client.blocking.periodic import BlockingPeriodicJob as BlockingPeriodicJob
 from trimaran_client.blocking.prefix_recipes import BlockingCache as BlockingCache
 from trimaran_client.blocking.prefix_recipes import BlockingCopy as BlockingCopy
 from trimaran_client.blocking.prefix_recipes import BlockingEndpointManager as BlockingEndpointManager
@@ -35,9 +36,10 @@ from trimaran_client.locks.lock import Lock as Lock
 from trimaran_client.locks.mutex import LockLost as LockLost
 from trimaran_client.locks.mutex import Mutex as Mutex
 from trimaran_client.locks.session import SessionLost as SessionLost
-from trimaran_client.periodic.calling import Run as Run
 from trimaran_client.periodic.job import PeriodicJob as PeriodicJob
 from trimaran_client.periodic.record import LastRun as LastRun
+from trimaran_client.periodic.run import Run as Run
+from trimaran_client.queues.consumer import Consumer as Consumer
 from trimaran_client.queues.job import Job as Job
 from trimaran_client.queues.job import JobLost as JobLost
 from trimaran_client.queues.priority_queue import PriorityQueue as PriorityQueue

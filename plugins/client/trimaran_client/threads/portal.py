@@ -17,6 +17,7 @@ from concurrent.futures import Future
 from contextlib import AbstractAsyncContextManager
 from typing import Any, Generic, Protocol, TypeVar
 
+from trimaran_client.in_progress import in_progress
 from trimaran_client.threads.monkeypatching import check_not_patched
 
 # isort: split
@@ -77,10 +78,13 @@ class Portal(Generic[C]):
             self.close_and_wait()
             raise
 
-    def keep_open(self, before_close: Callable[[], Awaitable[None]]) -> None:
+    def keep_open(self) -> None:
         """For a client with background work, which continues even if nothing refers to the portal."""
         self._finalizer.detach()
-        self._runner.before_close = before_close
+
+    def before_close(self, call: Callable[[], Awaitable[None]]) -> None:
+        """Have this awaited first when the client closes, while calls still work."""
+        self._runner.before_close = call
 
     def close_and_wait(self) -> None:
         """`close`, for a thread. `closed` then has the outcome, except in a forked child."""
@@ -120,7 +124,7 @@ class Portal(Generic[C]):
         return self._runner.calls
 
 
-#: The time limit at exit for revoking the clients' leases and closing the nodes' stores.
+#: The time limit at exit for revoking the clients' leases and closing the nodes' stores, after the work in progress.
 _EXIT_S = 10.0
 
 
@@ -143,8 +147,9 @@ class _CloseAtExit:
                     runner.close_forgotten()
                 finally:  # the warning may be an error
                     if not runner.is_forked:
+                        limit_s = max((work.limit_s for work in in_progress().all()), default=0)
                         runner.close()
-                        wait_any((runner.closed,), _EXIT_S)
+                        wait_any((runner.closed,), _EXIT_S + max(in_progress().left_s(limit_s), 0))
 
 
 atexit.register(_CloseAtExit())

@@ -248,7 +248,7 @@ def _with_tasks_in_this_loop(settings: NodeSettings) -> NodeSettings:
 async def _run_node(
     opening: Callable[..., Opening[EmbeddedNode]], settings: NodeSettings, timeout_s: float | None
 ) -> AsyncIterator[AsyncioNode]:
-    name = settings.get("name", "default")
+    name = settings.get("name") or "default"
     portal = Portal(partial(open_for_threads, opening, _with_tasks_in_this_loop(settings), timeout_s), name)
     ready = portal.start()
     try:

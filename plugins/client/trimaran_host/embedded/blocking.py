@@ -113,5 +113,5 @@ def open_node_blocking(
     """
     open_timeout_s = seconds(open_timeout_s)
     opening = partial(open_for_threads, partial(open_node, plugins=plugins, log=log), settings, open_timeout_s)
-    portal = Portal(opening, settings.get("name", "default"))
+    portal = Portal(opening, settings.get("name") or "default")
     return BlockingNode(portal, portal.open(open_timeout_s))

@@ -30,7 +30,7 @@ ENTERED_IN_PLACE = {
     "Delivery": ("BlockingWorkQueue", "take"),
     "connect": ("connect_blocking", ""),
 }
-BASES = {"BaseClient", "SessionClient", "BaseSession", "Holder"}
+BASES = {"BaseClient", "SessionClient", "BaseSession", "Holder", "Handle"}
 #: Methods that are public only for other modules of the client, not for users.
 FOR_OTHER_MODULES = {
     "Client": {"aclose"},  # closes a client that was opened without a block

@@ -284,6 +284,22 @@ async def test_cancelled_take_does_not_count_as_an_attempt(end, earlier):
             assert job.attempt == earlier + 1
 
 
+@pytest.mark.parametrize("second", [errors.NoLeader(), ConnectionLost("http://member", "reset")])
+async def test_undo_of_an_unseen_job_is_repeated(end, second):
+    class Failing(View):
+        async def do(self, op, *, endpoint=None):
+            result = await self.inner.do(op)
+            if op.compare and failures:
+                raise failures.pop()
+            return result
+
+    failures = [second, ConnectionLost("http://member", "reset")]
+    async with client_of(end) as client:
+        await client.work_queue("q").enqueue(b"")
+        async with Client(Failing(client.backend)).work_queue("q").take() as job:
+            assert (job.attempt, failures) == (1, [])
+
+
 async def test_claim_that_is_applied_while_its_take_is_undone_counts_no_attempt(end):
     class Overtaken(Gated):
         late = None

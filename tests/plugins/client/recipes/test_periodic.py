@@ -2,7 +2,9 @@
 
 import asyncio
 import gc
+import os
 import queue
+import socket
 import subprocess
 import sys
 import threading
@@ -48,6 +50,7 @@ class Clock:
 def clock(monkeypatch):
     monkeypatch.setattr(SYSTEM, "unix_time", (clock := Clock()).read)
     monkeypatch.setattr(worker, "CLOCK_POLL_S", 0.002)
+    monkeypatch.setattr("trimaran_client.background.worker.CLOCK_POLL_S", 0.002)
     return clock
 
 
@@ -66,7 +69,10 @@ def minutes(runs):
 
 
 @pytest.mark.parametrize(("every", "expected"), [(timedelta(hours=1), [0, 60, 300, 360]), (hourly, [50, 110, 350])])
-async def test_deployments_neither_repeat_nor_skip_a_period_and_missed_ones_give_one_run(end, clock, every, expected):
+async def test_deployments_neither_repeat_nor_skip_a_period_and_missed_ones_give_one_run(
+    end, clock, monkeypatch, every, expected
+):
+    monkeypatch.setattr(worker.Worker, "_supersede", lambda *_: None)  # each job stands for a process
     runs = []
     async with client_of(end) as client:
         for hours in (0, 0.5, 1.1, 1.2, 5.5, 5.6, 6):
@@ -76,6 +82,49 @@ async def test_deployments_neither_repeat_nor_skip_a_period_and_missed_ones_give
                 await jobs.pop().stop()
         assert minutes(runs) == expected
         assert [kv.key for kv in await client.get_prefix("")] == [b"job.periodic"]
+
+
+async def test_job_replaces_the_clients_earlier_one_with_its_key_after_the_current_run(end, clock):
+    async def old():
+        runs.append("old")
+        await finish.wait()
+
+    runs, finish = [], anyio.Event()
+    async with client_of(end) as client:
+        first = client.periodic("a/job", HOUR, old)
+        await soon(lambda: runs)
+        client.namespace("a/").periodic("job", HOUR, lambda: runs.append("new"))
+        client.namespace("b/").periodic("job", HOUR, lambda: None)
+        finish.set()
+        await first.wait()
+        assert (await first.last_run()).state == "succeeded"
+        clock.now += HOUR
+        await soon(lambda: runs == ["old", "new"])
+
+
+def test_job_of_another_client_continues_with_a_warning(trimaran_url, tmp_path, clock, caplog):
+    runs = []
+    with trimaran.connect_blocking(trimaran_url) as first:
+        first.periodic(str(tmp_path), HOUR, runs.append)
+        until(lambda: runs)
+        for other in (trimaran.open_node_blocking(storage="memory"), trimaran.connect_blocking(trimaran_url)):
+            with other:
+                other.periodic(str(tmp_path), HOUR, lambda: None)
+        clock.now += HOUR
+        until(lambda: len(runs) == 2)
+    assert caplog.text.count("another client in this process") == 1
+
+
+@pytest.mark.parametrize("variable", ["WERKZEUG_RUN_MAIN", "RUN_MAIN", "UNRELATED"])
+async def test_reloaders_child_warns_once_if_its_parent_has_run_the_job(end, clock, monkeypatch, caplog, variable):
+    async with client_of(end) as client:
+        parent = client.periodic("job", HOUR, lambda: None, label=f"{socket.gethostname()}:{os.getppid()}")
+        await clock.set(0)
+        await parent.stop()
+        monkeypatch.setenv(variable, "true")
+        client.periodic("job", HOUR, lambda: None)
+        await clock.set(0)
+    assert caplog.text.count("reloader's parent") == (variable != "UNRELATED")
 
 
 async def test_run_that_outlasts_its_period_is_not_overlapped(end, clock):

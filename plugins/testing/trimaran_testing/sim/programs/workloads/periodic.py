@@ -7,7 +7,7 @@ from typing import Final
 
 import anyio
 
-from trimaran_client.periodic.calling import Run
+from trimaran_client.periodic.run import Run
 from trimaran_testing.sim.loop import SECOND_US
 from trimaran_testing.sim.programs.plan import has_wrong_clock, name_of
 from trimaran_testing.sim.programs.program import RECOVERY_US, Program

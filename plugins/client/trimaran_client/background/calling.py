@@ -1,4 +1,4 @@
-"""Calls the function of a periodic job: an async one in this task, and an ordinary one in a worker thread."""
+"""Calls the function of a periodic job or consumer: an async one in this task, and an ordinary one in a worker thread."""
 
 from __future__ import annotations
 
@@ -7,7 +7,6 @@ import inspect
 import signal
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
-from datetime import datetime
 from itertools import pairwise
 from traceback import walk_tb
 from types import FrameType
@@ -16,81 +15,66 @@ import anyio
 import anyio.to_thread
 
 from trimaran.failures import failures_of
+from trimaran_client.background.databases import clean_async_connections, clean_connections
 from trimaran_client.kinds import is_generator_function
 from trimaran_client.locks.claim import Claim
-from trimaran_client.periodic.exiting import delaying_exit, prepare_for_exit
-from trimaran_client.requests import Compare
-
-
-class Run:
-    """The argument of a periodic job's function, if that takes one. Any thread can use it.
-
-    Attributes:
-        due_at: the scheduled time, in UTC. Of several missed times, the last for an interval, and otherwise the first.
-        held, fencing_token: those of the run's lock.
-    """
-
-    def __init__(self, claim: Claim, due_at: datetime) -> None:
-        self._claim = claim
-        self.due_at = due_at
-        self.fencing_token = claim.fencing_token
-
-    @property
-    def held(self) -> Compare:
-        return self._claim.held
-
-    @property
-    def lost(self) -> bool:
-        """Whether the function should stop: its lock is lost, or the closing client has waited long enough."""
-        return self._claim.lost
-
-    def check(self) -> None:
-        """Raise LockLost if the run is `lost`."""
-        self._claim.check()
 
 
 class JobFunction:
     """With `has_own_loop`, an async function runs under asyncio in the worker thread. Raises TypeError."""
 
-    def __init__(self, function: Callable[..., object], *, has_own_loop: bool) -> None:
-        if not callable(function) or is_generator_function(function):
+    def __init__(self, function: Callable[..., object], *, has_own_loop: bool, is_consumer: bool = False) -> None:
+        if is_consumer:
+            check_consumer(function)
+        elif not callable(function) or is_generator_function(function):
             raise TypeError(f"a periodic job needs an ordinary or async function, got {function!r}")
-        if has_own_loop:
-            prepare_for_exit()
         self._function = function
-        self._has_own_loop = has_own_loop
-        self._takes_run = not _accepts(function)
-        if self._takes_run and not _accepts(function, None):
+        self.has_own_loop = has_own_loop
+        self.is_in_thread = False
+        self._takes_argument = is_consumer or not _accepts(function)
+        if self._takes_argument and not _accepts(function, None):
             raise TypeError(f"a periodic job's function must take no argument, or only its Run: got {function!r}")
 
-    async def call(self, claim: Claim, due_at: datetime) -> None:
-        """A thread cannot be cancelled, so this always waits for it."""
-        arguments = [Run(claim, due_at)] if self._takes_run else []
-        if inspect.iscoroutinefunction(self._function) and not self._has_own_loop:
+    async def call(self, claim: Claim, argument: object, *, may_leave_thread: bool = False) -> None:
+        """A thread cannot be cancelled, so a cancellation waits for it, unless it `may_leave_thread`."""
+        arguments = [argument] if self._takes_argument else []
+        if inspect.iscoroutinefunction(self._function) and not self.has_own_loop:
             claim.check()
             result: object = self._function(*arguments)
         else:
+            self.is_in_thread, limiter = True, anyio.CapacityLimiter(1)
             [result] = await anyio.to_thread.run_sync(
-                self._in_thread, claim, arguments, limiter=anyio.CapacityLimiter(1)
+                self._in_thread, claim, arguments, abandon_on_cancel=may_leave_thread, limiter=limiter
             )
+            self.is_in_thread = False
         if inspect.isawaitable(result):
             with claim.cancel_on_loss(), _ending_only_the_run(SystemExit):
                 try:
-                    await result
+                    await _with_clean_connections(result)
                 except BaseExceptionGroup as group:  # a task group wraps an exit
                     if (exits := group.subgroup(SystemExit)) is None:
                         raise
                     raise failures_of(exits)[0] from group
 
-    def _in_thread(self, claim: Claim, arguments: list[Run]) -> list[object]:
+    def _in_thread(self, claim: Claim, arguments: list[object]) -> list[object]:
         """The result is in a list, because trio rejects a coroutine from a thread."""
         claim.check()
-        with delaying_exit(), _ending_only_the_run(BaseException):
+        with clean_connections(), _ending_only_the_run(BaseException):
             result = self._function(*arguments)
-            if self._has_own_loop and inspect.isawaitable(result):
+            if self.has_own_loop and inspect.isawaitable(result):
                 result = asyncio.run(_until_lost(claim, result))
             return [result]
         return [None]
+
+
+def check_consumer(function: Callable[..., object]) -> None:
+    if not callable(function) or is_generator_function(function) or not _accepts(function, None):
+        raise TypeError(f"a consumer needs an ordinary or async function that takes the job, got {function!r}")
+
+
+async def _with_clean_connections(call: Awaitable[object]) -> None:
+    async with clean_async_connections():
+        await call
 
 
 @contextmanager
@@ -122,10 +106,10 @@ def _is_handler(frame: FrameType, caller: FrameType) -> bool:
 
 async def _until_lost(claim: Claim, call: Awaitable[object]) -> None:
     """Run the call until the claim is lost. This polls, because the claim's events belong to another loop."""
-    task = asyncio.ensure_future(call)
+    task = asyncio.ensure_future(_with_clean_connections(call))
     while not task.done():
         await asyncio.wait([task], timeout=0.1)
-        if not task.done():
+        if not task.done() and claim.lost:
             claim.check()  # `asyncio.run` then cancels the task, and waits for it
     task.result()
 

@@ -1,0 +1,57 @@
+"""Treats a run as Django treats a request: broken and expired database connections are closed before and after it.
+
+Does nothing unless the program has configured Django. Source: django/db/__init__.py and core/handlers/asgi.py (behaviour).
+"""
+
+from __future__ import annotations
+
+import sys
+import threading
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager, contextmanager
+
+from trimaran_client.log_relay import LOG
+from trimaran_client.tasks import in_asyncio_task
+
+
+@contextmanager
+def clean_connections() -> Iterator[None]:
+    _clean()
+    try:
+        yield
+    finally:
+        _clean()
+
+
+@asynccontextmanager
+async def clean_async_connections() -> AsyncIterator[None]:
+    """The run's queries get a thread of their own. In the default one, cleaning would close other tasks' cursors."""
+    # `sync_to_async` needs asyncio, and a thread pool, which refuses work once the main thread has ended.
+    if not (_uses_django() and in_asyncio_task() and threading.main_thread().is_alive()):
+        yield
+        return
+    from asgiref.sync import ThreadSensitiveContext, sync_to_async
+
+    async with ThreadSensitiveContext():
+        try:
+            yield
+        finally:
+            await sync_to_async(_clean)(is_last_use=True)
+
+
+def _uses_django() -> bool:
+    return "django.db" in sys.modules and getattr(
+        getattr(sys.modules.get("django.conf"), "settings", None), "configured", False
+    )
+
+
+def _clean(*, is_last_use: bool = False) -> None:
+    """A failure is only logged, so that it cannot repeat a finished job."""
+    if _uses_django():
+        from django import db
+
+        try:
+            db.reset_queries()  # with DEBUG, each connection keeps them
+            (db.connections.close_all if is_last_use else db.close_old_connections)()
+        except Exception:
+            LOG.exception("Django's old database connections could not be closed")

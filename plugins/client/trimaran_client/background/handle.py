@@ -1,0 +1,45 @@
+"""The program's handle for a worker."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import anyio
+
+from trimaran_client.background.terminating import Sigterm, catching_sigterm
+from trimaran_client.background.worker import BaseWorker
+from trimaran_client.forking import Process
+from trimaran_client.timeouts import GRACE_S
+from trimaran_client.workers import CURRENT_WORKER
+
+_SIGNAL_POLL_S: Final = 0.1
+
+
+class Handle:
+    def __init__(self) -> None:
+        self._workers: dict[Process, BaseWorker] = {}
+
+    async def stop(self) -> None:
+        """Start no more runs in this process. Waits for the current one, within `stop_timeout_s`, unless that is the caller."""
+        if worker := self._workers.get(Process.current):
+            worker.request_stop()
+            if CURRENT_WORKER.get() is not worker:
+                with anyio.move_on_after(worker.stop_timeout_s):
+                    await worker.ended.wait()
+                worker.time_out()
+                with anyio.move_on_after(GRACE_S):
+                    await worker.ended.wait()
+
+    async def wait(self) -> None:
+        """Wait until it has stopped. In the main thread, SIGTERM stops all of the client's consumers and periodic jobs."""
+        with catching_sigterm() as sigterm:
+            await self._wait(sigterm)
+
+    async def _wait(self, sigterm: Sigterm) -> None:
+        if (worker := self._workers.get(Process.current)) is None:
+            raise RuntimeError("it was not started in this process, so there is nothing to wait for")
+        while not (worker.ended.is_set() or sigterm.was_caught):
+            with anyio.move_on_after(_SIGNAL_POLL_S):
+                await worker.ended.wait()
+        if sigterm.was_caught:
+            await worker.workers.stop_all()

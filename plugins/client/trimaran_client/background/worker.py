@@ -1,0 +1,116 @@
+"""The task of a periodic job or a consumer.
+
+state      what it does                                  `request_stop`    `interrupt`
+idle       waits for work                                ends it           ends it
+starting   claims the work                               after the run     ends it
+running    calls the function, and stores the result     after the run     its claim counts as lost
+"""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Awaitable, Callable
+from contextvars import Context
+from functools import partial
+from typing import Final, TypeVar
+
+import anyio
+
+from trimaran.api.errors import ApiError, PermissionDenied
+from trimaran_client.backend import Backend
+from trimaran_client.background.calling import JobFunction
+from trimaran_client.closed import ClientClosed, running_loop
+from trimaran_client.in_progress import Doer, in_progress
+from trimaran_client.leasing import LeaseLost
+from trimaran_client.locks.claim import Claim
+from trimaran_client.log_relay import LOG
+from trimaran_client.outage import RETRY_S, is_closed, is_outage
+from trimaran_client.tasks import Stage, spawn
+from trimaran_client.wall_clock import CLOCK_POLL_S
+from trimaran_client.workers import CURRENT_WORKER, Workers, drain_limit_s
+
+T = TypeVar("T")
+
+_ERROR_CHARACTERS_MAX: Final = 500
+
+
+class BaseWorker(ABC):
+    """Starts its task. `what` names it in the log, and `prefix` has its keys."""
+
+    #: What the log says about an interrupted run.
+    _INTERRUPTED: str
+
+    def __init__(
+        self, backend: Backend, function: JobFunction, what: str, prefix: bytes, stop_timeout_s: float | None
+    ) -> None:
+        self._backend, self._function, self._what, self._prefix = backend, function, what, prefix
+        self.stop_timeout_s = stop_timeout_s
+        self._doer = Doer(self, running_loop(), is_daemon=function.has_own_loop)
+        self._whole, self._idle = anyio.CancelScope(), anyio.CancelScope()
+        self._running: Claim | None = None
+        self._is_stopping = False
+        self._logged = ""
+        self.ended = anyio.Event()
+        spawn(self._work, Context(), self.interrupt, stage=Stage.FIRST)
+        self.workers = calls.workers if (calls := backend.detached_calls) else Workers()
+        self.workers.add(self)
+
+    @abstractmethod
+    async def _run_next(self) -> None:
+        """Wait for work in `_while_idle`, and run it."""
+
+    @property
+    def drain_s(self) -> float:
+        return in_progress().left_s(drain_limit_s(self.stop_timeout_s))
+
+    def request_stop(self) -> None:
+        self._is_stopping = True
+        self._idle.cancel()
+
+    def interrupt(self) -> None:
+        self.time_out()
+
+    def time_out(self) -> None:
+        """Tell the function to stop. Its claim's key stays until it has returned."""
+        self.request_stop()
+        if self._running is None:
+            self._whole.cancel()
+        elif not self._running.lost:
+            LOG.warning("%s has not stopped in time (stop_timeout_s). %s", self._what, self._INTERRUPTED)
+            self._running.lose("it was stopped, or the client is closing")
+
+    async def _work(self) -> None:
+        CURRENT_WORKER.set(self)
+        try:
+            with self._whole:
+                while not self._is_stopping:
+                    try:
+                        await self._run_next()
+                    except Exception as error:  # a schedule's function may raise anything
+                        await self._while_idle(partial(anyio.sleep, self._pause_after_s(error)))
+        finally:
+            self.workers.discard(self)
+            self.ended.set()
+
+    async def _while_idle(self, wait: Callable[[], Awaitable[T]]) -> T | None:
+        with anyio.CancelScope() as self._idle:
+            if not self._is_stopping:
+                return await wait()
+        return None
+
+    def _pause_after_s(self, error: Exception) -> float:
+        """Logs each new error once."""
+        text = described(error)
+        if isinstance(error, PermissionDenied):
+            text += f"; it needs to read and write the prefix {self._prefix!r}"
+        if text != self._logged and not (self._is_stopping and isinstance(error, ClientClosed)):
+            LOG.warning("%s cannot run: %s", self._what, text)
+        self._logged = text
+        if not isinstance(error, ApiError):
+            return CLOCK_POLL_S
+        self._is_stopping |= is_closed(self._backend, error)
+        return RETRY_S if is_outage(self._backend, error) or isinstance(error, LeaseLost) else CLOCK_POLL_S
+
+
+def described(error: BaseException) -> str:
+    return f"{type(error).__name__}: {error}"[:_ERROR_CHARACTERS_MAX]

@@ -1,0 +1,58 @@
+"""The handles of periodic jobs and consumers, for threads."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from functools import partial
+from typing import Any, TypeVar
+
+from trimaran_client.backend import Backend
+from trimaran_client.background.calling import JobFunction
+from trimaran_client.background.handle import Handle
+from trimaran_client.background.terminating import catching_sigterm
+from trimaran_client.blocking.adapters import Adapter, blocking, run_on_thread
+from trimaran_client.closed import ClientClosed
+from trimaran_client.in_progress import prepare_for_exit
+from trimaran_client.periodic.job import F, PeriodicJob
+from trimaran_client.queues.consumer import Consumer
+from trimaran_client.threads.portal import Portal
+
+H = TypeVar("H", bound=Handle)
+
+
+def drain_before_closing(portal: Portal[Any], backend: Backend) -> None:
+    """Have closing, and the interpreter's exit, wait for the work in progress."""
+    prepare_for_exit()
+    if calls := backend.detached_calls:
+        portal.before_close(calls.workers.drain)
+
+
+class BlockingHandle(Adapter[H]):
+    def stop(self) -> None:
+        """Start no more runs in this process. Waits for the current one, within `stop_timeout_s`, unless that is the caller."""
+        with suppress(ClientClosed):  # closing stops it too
+            self.run(Handle.stop)
+
+    def wait(self) -> None:
+        """Wait until it has stopped. In the main thread, SIGTERM stops all of the client's consumers and periodic jobs."""
+        with catching_sigterm() as sigterm, suppress(ClientClosed):
+            self.run(Handle._wait, sigterm)
+
+
+class BlockingConsumer(BlockingHandle[Consumer]):
+    """The result of `queue.consume`."""
+
+
+class BlockingPeriodicJob(BlockingHandle[PeriodicJob]):
+    """See `PeriodicJob`. Each run has a worker thread, in which an async function runs under `asyncio.run`."""
+
+    last_run = blocking(PeriodicJob.last_run)
+
+    def start(self, function: F) -> F:
+        """Take part in the job, in the background, until `stop` or until the client closes. Returns `function`."""
+        drain_before_closing(self.portal, self.inner._settings.client.backend)
+        self.portal.keep_open()
+        run_on_thread(self.portal, partial(self.inner._start, JobFunction(function, has_own_loop=True)))
+        return function
+
+    __call__ = start

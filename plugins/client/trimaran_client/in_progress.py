@@ -1,0 +1,79 @@
+"""Records the jobs and periodic runs in progress, and delays the end of the main thread for those in daemon threads.
+
+`atexit` is too late for that: by then, thread pools refuse work, and so asyncio cannot even look up a host name. They are shut
+down by a private hook of `threading`, so this uses the same one. Without that hook, the work still gets its time at `atexit`.
+Waits poll, because a thread must be able to record its work without a lock (threads/crossing.py).
+"""
+
+from __future__ import annotations
+
+import threading
+from contextlib import suppress
+from functools import cache
+from importlib import import_module
+from math import inf
+from typing import Final, NamedTuple
+
+from trimaran_client.forking import Process
+from trimaran_client.system import SYSTEM
+from trimaran_client.timeouts import GRACE_S
+
+POLL_S: Final = 0.01
+
+
+class Doer(NamedTuple):
+    """A thread, task or worker, and its client's event loop. The interpreter does not wait for one that `is_daemon`."""
+
+    identity: object
+    loop: object
+    is_daemon: bool
+
+
+class Work(NamedTuple):
+    """`owner` is its client's Workers, and `limit_s` how long a stop waits for it."""
+
+    what: str
+    doer: Doer
+    owner: object
+    limit_s: float
+
+
+class InProgress:
+    """The work of one process, by the object that has recorded it."""
+
+    def __init__(self) -> None:
+        self.work: dict[object, Work] = {}
+        self._waited_s, self._exiting_until = 0.0, -inf
+
+    def all(self) -> list[Work]:
+        return list(self.work.copy().values())
+
+    @property
+    def is_exiting(self) -> bool:
+        """Whether daemons must take no further job. That ends again, because other threads may keep the program running."""
+        return SYSTEM.monotonic() < self._exiting_until
+
+    def left_s(self, limit_s: float) -> float:
+        """The part of a limit that the exit has not used up."""
+        return limit_s - self._waited_s if self.is_exiting else limit_s
+
+    def wait_at_exit(self) -> None:
+        began, current = SYSTEM.monotonic(), self.work.copy().items()
+        while any(work.doer.is_daemon and key in self.work and self._waited_s < work.limit_s for key, work in current):
+            self._exiting_until = SYSTEM.monotonic() + GRACE_S
+            threading.Event().wait(POLL_S)
+            self._waited_s = SYSTEM.monotonic() - began
+
+
+_BY_PROCESS: Final[dict[Process, InProgress]] = {}
+
+
+def in_progress() -> InProgress:
+    return _BY_PROCESS.get(Process.current) or _BY_PROCESS.setdefault(Process.current, InProgress())
+
+
+@cache
+def prepare_for_exit() -> None:
+    with suppress(AttributeError, RuntimeError):  # there is no such hook, or the main thread has ended
+        import_module("concurrent.futures.thread")  # first, because the hooks run in reverse order
+        threading._register_atexit(lambda: in_progress().wait_at_exit())  # type: ignore[attr-defined]

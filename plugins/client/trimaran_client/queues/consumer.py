@@ -1,0 +1,96 @@
+"""`queue.consume`: takes one job after another, and passes each to a function."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+from collections.abc import Callable
+from functools import partial
+from threading import get_ident, main_thread
+from typing import Any
+
+import anyio.from_thread
+import anyio.lowlevel
+
+from trimaran_client.backend import Backend
+from trimaran_client.background.calling import JobFunction
+from trimaran_client.background.handle import Handle
+from trimaran_client.background.worker import BaseWorker
+from trimaran_client.forking import Process
+from trimaran_client.in_progress import Doer
+from trimaran_client.log_relay import LOG
+from trimaran_client.queues.delivery import Delivery
+from trimaran_client.queues.job import Job, JobLost
+
+
+class Consumer(Handle):
+    """The result of `queue.consume`."""
+
+    def __init__(self, worker: BaseWorker) -> None:
+        self._workers = {Process.current: worker}
+
+
+class ConsumingWorker(BaseWorker):
+    """`adapt` turns a job into the function's argument."""
+
+    _INTERRUPTED = "Its job is interrupted, and will be delivered again"
+
+    def __init__(
+        self,
+        backend: Backend,
+        prefix: bytes,
+        take: Callable[[Doer], Delivery],
+        function: JobFunction,
+        adapt: Callable[[Job], object],
+        stop_timeout_s: float | None,
+    ) -> None:
+        self._take, self._adapt = take, adapt
+        what = f"the consumer of {prefix[:-1].decode(errors='backslashreplace')!r}"
+        super().__init__(backend, function, what, prefix, stop_timeout_s)
+
+    def interrupt(self) -> None:
+        super().interrupt()
+        if self._function.is_in_thread:  # it cannot be cancelled, so it is left behind
+            self._whole.cancel()
+
+    async def _run_next(self) -> None:
+        delivery, failure = self._take(self._doer), None
+        if (job := await self._while_idle(delivery.__aenter__)) is None:
+            return
+        self._running, self._logged = job, ""
+        try:
+            failure = await self._call(job)
+        except BaseException as error:
+            failure = error
+            raise
+        finally:
+            try:
+                await delivery.__aexit__(type(failure) if failure is not None else None, failure, None)
+            except JobLost as error:
+                LOG.warning("%s could not acknowledge a job, which may run again: %s", self._what, error)
+            finally:
+                self._running = None
+
+    async def _call(self, job: Job) -> BaseException | None:
+        try:
+            await self._function.call(job, self._adapt(job), may_leave_thread=True)
+        except (Exception, asyncio.CancelledError) as error:  # the function may have awaited a cancelled task
+            await anyio.lowlevel.checkpoint_if_cancelled()
+            LOG.exception("%s failed on job %s, in attempt %d", self._what, job.id, job.attempt)
+            if not main_thread().is_alive() and "after interpreter shutdown" in str(error):  # so would every job
+                LOG.error("%s stops, because thread pools need the main thread: let that call wait()", self._what)
+                self.request_stop()
+            return error if isinstance(error, Exception) else RuntimeError("cancelled")  # so that its retry is delayed
+        return None
+
+
+class JobForThread:
+    """An async client's job for an ordinary function. Its `ack` blocks, because nothing would await a coroutine."""
+
+    def __init__(self, job: Job) -> None:
+        self._job, self._loop_thread = job, get_ident()
+
+    def __getattr__(self, name: str) -> Any:
+        found = getattr(self._job, name)
+        is_blocking = inspect.iscoroutinefunction(found) and get_ident() != self._loop_thread
+        return partial(anyio.from_thread.run, found) if is_blocking else found

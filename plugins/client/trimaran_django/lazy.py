@@ -1,0 +1,138 @@
+"""Blocking objects that open nothing when they are made, and that follow the project's current client.
+
+Each is a subclass of the real class, and borrows the attributes of a real object. A proxy with `__getattr__` would open
+the store whenever a tool inspects a module, and would hide a `with` statement from its lock.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from datetime import timedelta
+from functools import partial
+from typing import TYPE_CHECKING, Any, Unpack
+
+from django.db import transaction
+
+from trimaran_client.background.calling import check_consumer
+from trimaran_client.blocking.client import BlockingClient
+from trimaran_client.blocking.handles import BlockingConsumer, BlockingHandle, BlockingPeriodicJob
+from trimaran_client.blocking.lock import BlockingLock
+from trimaran_client.blocking.queues import BlockingJob, BlockingPriorityQueue, BlockingQueue, BlockingWorkQueue
+from trimaran_client.blocking.sessions import BlockingElection
+from trimaran_client.blocking.typed import BlockingCodecView, BlockingLive
+from trimaran_client.forking import Process
+from trimaran_client.periodic.job import F
+from trimaran_client.queues.work_queue import WorkQueueOptions
+from trimaran_client.requests import KeyLike
+from trimaran_django.project import PROJECT
+
+
+class _Lazy:
+    """`make` returns the real object for the current client."""
+
+    #: The instance attributes of the real classes.
+    _BORROWED = frozenset(
+        ("binding", "_client", "_codec", "_is_thread_safe", "_counting", "_uncontended", "_items", "_pulls")
+    )
+
+    def __init__(self, make: Callable[[], object] = PROJECT.client) -> None:
+        self._make = make
+        self._made: dict[object, object] = {}
+
+    def _real(self) -> Any:
+        if (found := self._made.get(client := PROJECT.client())) is None:
+            found = self._made.setdefault(client, self._make())
+            for earlier in self._made.copy().keys() - {client}:
+                self._made.pop(earlier, None)
+        return found
+
+    def _later(self, method: str, /, *args: object, **kwargs: object) -> Callable[[], Any]:
+        return lambda: getattr(self._real(), method)(*args, **kwargs)
+
+    if not TYPE_CHECKING:  # a type checker would accept any name
+
+        def __getattr__(self, name: str) -> object:
+            if name in self._BORROWED:
+                return getattr(self._real(), name)
+            return getattr(super(), "__getattr__", self.__getattribute__)(name)
+
+
+def _deriving(method: str, real: type | None = None) -> Callable[..., _Lazy]:
+    """Make a method that returns a lazy object of the class `real`, or else of its own class."""
+    kind = real if real is None or issubclass(real, _Lazy) else type(real.__name__, (_Lazy, real), {})
+    return lambda self, *args, **kwargs: (kind or type(self))(self._later(method, *args, **kwargs))
+
+
+class _Declared(_Lazy, BlockingHandle[Any]):
+    """A handle whose job runs once the project has started."""
+
+    def stop(self) -> None:
+        if PROJECT.jobs.pop(self, None) and PROJECT.started_in is Process.current:
+            super().stop()
+
+    def wait(self) -> None:
+        if PROJECT.started_in is not Process.current:
+            raise RuntimeError("no job is running in this process: call trimaran_django.start() first")
+        super().wait()
+
+
+class _PeriodicJob(_Declared, BlockingPeriodicJob):
+    def start(self, function: F) -> F:
+        PROJECT.declare(self, self._later("start", function))
+        return function
+
+    __call__ = start
+
+
+class DeclaredConsumer(_Declared, BlockingConsumer):
+    def __init__(self, queue: WorkQueue, function: Callable[[BlockingJob], object]) -> None:
+        check_consumer(function)
+        self.queue, self.function = queue, function
+        self._running: BlockingConsumer | None = None
+        PROJECT.declare(self, self._start)
+
+    def _start(self) -> None:
+        self._running = self.queue._real().consume(self.function)
+
+    def _real(self) -> BlockingConsumer | None:
+        return self._running
+
+
+class WorkQueue(_Lazy, BlockingWorkQueue):
+    """The result of `store.work_queue`."""
+
+    def consume(self, function: Callable[[BlockingJob], object]) -> BlockingConsumer:
+        """Declare a consumer, which runs in the processes that call `start`."""
+        return DeclaredConsumer(self, function)
+
+    def enqueue_on_commit(self, value: bytes, *, delay_s: float | timedelta = 0, using: str | None = None) -> None:
+        """Add a job when the transaction of the database `using` commits; outside a transaction, immediately.
+
+        If the process dies in between, or the store is unreachable, the rows are committed without their job.
+        """
+        if not isinstance(value, bytes):  # now, while the transaction can still roll back
+            raise TypeError(f"a job's value must be bytes, not {type(value).__name__}")
+        transaction.on_commit(partial(self.enqueue, value, delay_s=delay_s), using=using)
+
+
+class _CodecView(_Lazy, BlockingCodecView[Any]):
+    if not TYPE_CHECKING:
+        live = _deriving("live", BlockingLive)
+
+
+class Store(_Lazy, BlockingClient):
+    """The class of `store`. Making a view, lock, queue, election, live value or periodic job opens nothing."""
+
+    def work_queue(self, name: KeyLike, **options: Unpack[WorkQueueOptions]) -> WorkQueue:
+        return WorkQueue(self._later("work_queue", name, **options))
+
+    if not TYPE_CHECKING:  # they have the signatures of the base class
+        using, namespace, typed = _deriving("using"), _deriving("namespace"), _deriving("typed", _CodecView)
+        lock, election = _deriving("lock", BlockingLock), _deriving("election", BlockingElection)
+        queue, priority_queue = _deriving("queue", BlockingQueue), _deriving("priority_queue", BlockingPriorityQueue)
+
+        def periodic(self, name: KeyLike, every: Any, function: Any = None, **options: Any) -> BlockingPeriodicJob:
+            job = _PeriodicJob(self._later("periodic", name, every, **options))
+            if function is not None:
+                job.start(function)
+            return job

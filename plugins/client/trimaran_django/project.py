@@ -1,0 +1,122 @@
+"""The project's client, and the background jobs that its modules have declared.
+
+Invariant: a test run never opens the configured store, and starts no job.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any, Final
+
+from django.apps import apps
+from django.conf import settings
+from django.core.exceptions import ImproperlyConfigured
+from django.core.signals import request_started
+
+import trimaran
+from trimaran_client.blocking.client import OpenClient
+from trimaran_client.forking import Process
+from trimaran_client.log_relay import LOG
+
+#: The settings that a test's store takes over. They decide which requests succeed, and write nothing.
+_FOR_TESTS: Final = ("admission", "max_request_bytes", "max_txn_ops")
+
+
+class Project:
+    def __init__(self) -> None:
+        #: Set by the test runner and the pytest plugin.
+        self.is_isolated = False
+        #: The function that starts each job, by its handle.
+        self.jobs: dict[object, Callable[[], object]] = {}
+        self.started_in: Process | None = None
+        #: Has one client at most. A lock would be unsafe in a fork, so threads may open several, and `setdefault` chooses.
+        self.opened: dict[None, OpenClient] = {}
+
+    def client(self) -> OpenClient:
+        if (client := self.opened.get(None)) is None:
+            client = self.opened.setdefault(None, own := self._open())
+            if client is not own:
+                own.close()
+        return client
+
+    def close(self) -> None:
+        """Close the client, so that the next call opens another."""
+        stop()
+        self.opened.clear()
+
+    def isolate(self) -> None:
+        self.is_isolated = True
+        self.close()
+
+    def declare(self, handle: object, start_job: Callable[[], object]) -> None:
+        self.jobs[handle] = start_job
+        if self.started_in is Process.current:
+            start_job()
+
+    def _open(self) -> OpenClient:
+        given = getattr(settings, "TRIMARAN", {})
+        if not isinstance(given, dict):
+            raise ImproperlyConfigured('settings.TRIMARAN must be a dict, such as {"location": BASE_DIR / "data"}')
+        if self.is_isolated or (_is_test_run() and not apps.ready):  # apps load before the test runner does
+            return trimaran.open_node_blocking(storage="memory", **_for_tests(given))
+        if _is_test_run():
+            raise ImproperlyConfigured(
+                'a test would use the real store: set TEST_RUNNER = "trimaran_django.testing.Runner", or give pytest '
+                "the option -p trimaran_django.fixtures"
+            )
+        if not any(map(given.get, ("location", "data_dir", "config_file"))):
+            raise ImproperlyConfigured('settings.TRIMARAN names no store: add "location": BASE_DIR / "data"')
+        return trimaran.open_store_blocking(**given)
+
+
+PROJECT: Final = Project()
+
+
+def start() -> None:
+    """Open the store, and start its consumers and periodic jobs, including those that are declared later.
+
+    Call this in `wsgi.py` or `asgi.py`. It does nothing in tests, or if this process has started them already.
+    """
+    if not (PROJECT.is_isolated or _is_test_run() or PROJECT.started_in is Process.current):
+        if PROJECT.client().portal.is_closing:
+            PROJECT.close()
+            PROJECT.client()
+        PROJECT.started_in = Process.current
+        request_started.connect(_warn_if_forked)
+        for start_job in list(PROJECT.jobs.values()):
+            start_job()
+
+
+def stop() -> None:
+    """Let the current jobs finish, and close the store. The interpreter's exit does the same."""
+    PROJECT.started_in = None
+    if client := PROJECT.opened.get(None):
+        client.close()
+
+
+def _warn_if_forked(**_: object) -> None:
+    request_started.disconnect(_warn_if_forked)
+    if PROJECT.jobs and PROJECT.started_in and PROJECT.started_in.is_ancestor:
+        LOG.warning(
+            "jobs run only in the server's master, where a reload keeps their old code: call start() after the fork"
+        )
+
+
+def _is_test_run() -> bool:
+    """Recognizes the usual commands, as a safeguard for a project that has not set up its tests."""
+    if "pytest" in sys.modules and {"PYTEST_VERSION", "PYTEST_CURRENT_TEST"} & os.environ.keys():
+        return True
+    return sys.argv[1:2] == ["test"] and Path(sys.argv[0]).stem in ("manage", "django-admin", "__main__")
+
+
+def _for_tests(given: dict[str, Any]) -> dict[str, Any]:
+    tables, flags = given.get("plugin_options") or {}, given.get("plugin_option") or ()
+    return {name: given.get(name) for name in _FOR_TESTS} | {
+        "plugin_options": {name: table for name, table in tables.items() if name.startswith("admission")},
+        "plugin_option": [
+            each for each in ([flags] if isinstance(flags, str) else flags) if each.startswith("admission.")
+        ],
+    }

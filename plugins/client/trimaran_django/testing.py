@@ -1,0 +1,94 @@
+"""Gives each test an empty store in memory, and runs its jobs on request."""
+
+from __future__ import annotations
+
+import inspect
+import unittest
+from collections.abc import Awaitable
+from contextlib import ExitStack
+from typing import Any
+
+from asgiref.sync import async_to_sync
+from django.test import runner
+
+from trimaran_client.queues.taking import QueueEmpty
+from trimaran_django.lazy import DeclaredConsumer
+from trimaran_django.project import PROJECT
+
+__all__ = ["Runner", "run_jobs"]
+
+
+def run_jobs() -> int:
+    """Run the waiting jobs of all declared consumers in this thread, and those that they add. Returns their number.
+
+    Raises the first error. Delayed jobs stay, and database connections are left alone, so the test's transaction continues.
+    """
+    if not PROJECT.is_isolated:
+        raise RuntimeError(
+            "run_jobs needs trimaran_django.testing.Runner, or the pytest plugin trimaran_django.fixtures"
+        )
+    done: set[str] = set()
+    with ExitStack() as released:
+        while any(_run_next(each, done, released) for each in list(PROJECT.jobs) if isinstance(each, DeclaredConsumer)):
+            pass
+    return len(done)
+
+
+def _run_next(consumer: DeclaredConsumer, done: set[str], released: ExitStack) -> bool:
+    with ExitStack() as stack:
+        try:
+            job = stack.enter_context(consumer.queue.take(timeout_s=0))
+        except QueueEmpty:
+            return False
+        if job.id in done:  # its function has released it, and might do so forever
+            stack.callback(job.release)
+            released.push(stack.pop_all())
+        elif inspect.isawaitable(result := consumer.function(job)):
+            async_to_sync(_awaited)(result)
+        done.add(job.id)
+    return True
+
+
+async def _awaited(call: Awaitable[object]) -> None:
+    await call
+
+
+class _Isolating(unittest.TestResult):
+    def startTest(self, test: unittest.TestCase) -> None:  # noqa: N802
+        PROJECT.close()
+        super().startTest(test)
+
+
+class _RemoteResult(_Isolating, runner.RemoteTestResult):  # type: ignore[misc]
+    def __init__(self, *args: Any, **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
+        PROJECT.close()  # a forked worker may have its parent's node
+
+
+class _RemoteRunner(runner.RemoteTestRunner):  # type: ignore[misc]
+    resultclass = _RemoteResult
+
+
+class _ParallelSuite(runner.ParallelTestSuite):  # type: ignore[misc]
+    runner_class = _RemoteRunner
+
+    def process_setup(*_: object) -> None:
+        """Isolate a spawned worker. Django calls this without an instance."""
+        PROJECT.isolate()
+
+
+class Runner(runner.DiscoverRunner):  # type: ignore[misc]
+    """For `TEST_RUNNER`, or as the base of your own runner."""
+
+    parallel_test_suite = _ParallelSuite
+
+    def setup_test_environment(self, **kwargs: Any) -> None:
+        PROJECT.isolate()
+        super().setup_test_environment(**kwargs)
+
+    def teardown_test_environment(self, **kwargs: Any) -> None:
+        PROJECT.close()
+        super().teardown_test_environment(**kwargs)
+
+    def get_resultclass(self) -> type:
+        return type("Result", (_Isolating, super().get_resultclass() or unittest.TextTestResult), {})

@@ -1,0 +1,242 @@
+"""Consumers, and what a stop does to the jobs in progress."""
+
+import asyncio
+import threading
+from contextlib import suppress
+
+import anyio
+import pytest
+
+import trimaran
+from tests.plugins.client.blocking.ends import in_thread, until
+from tests.plugins.client.embedded.programs import run
+from tests.plugins.client.ends import SOON_S
+from tests.plugins.client.recipes.several import client_of, until_keys
+from trimaran import Put, errors
+from trimaran.client import Client, ClientClosed
+from trimaran_client.backend import View
+
+pytestmark = pytest.mark.anyio
+FOREVER_S = 3600
+
+
+@pytest.fixture
+def server(tmp_path):
+    """Its queue "q" has two jobs."""
+    with trimaran.open_node_blocking(storage="memory", listen_client_urls=f"unix://{tmp_path}/s") as node:
+        node.txn(success=[node.work_queue("q").enqueue_op(b"") for _ in range(2)])
+        yield node
+
+
+def left(server):
+    """The kinds of the queue's keys."""
+    return [kv.name.split("/")[1] for kv in server.get_prefix("q/")]
+
+
+def is_draining(client):
+    return bool(client.backend.detached_calls.workers._draining)
+
+
+def ordinary(job):
+    if job.attempt < 4:
+        raise (ValueError(), SystemExit(1), asyncio.CancelledError())[job.attempt - 1]
+    return job.ack(Put(f"done/{job.attempt}"))
+
+
+async def in_loop(job):
+    await ordinary(job)
+
+
+@pytest.mark.parametrize("function", [in_loop, lambda job: in_loop(job), lambda job: bool(ordinary(job))])
+async def test_consumer_survives_errors_and_outages(end, monkeypatch, caplog, function):
+    class Failing(View):
+        async def do(self, op, *, endpoint=None):
+            if failures:
+                raise failures.pop()
+            return await self.inner.do(op)
+
+    monkeypatch.setattr("trimaran_client.background.worker.CLOCK_POLL_S", 0)
+    failures = [errors.PermissionDenied(), errors.NoLeader()]
+    async with client_of(end) as client:
+        await client.work_queue("q").enqueue(b"")
+        consumer = Client(Failing(client.backend)).work_queue("q", retry_delay_s=0).consume(function)
+        await until_keys(client, "done/", 1)
+        await consumer.stop()
+        assert [kv.key for kv in await client.get_prefix("")] == [b"done/4"]
+    assert (caplog.text.count("failed on job"), caplog.text.count("cannot run")) == (3, 1)
+
+
+def test_each_call_adds_a_consumer(server):
+    async def meet(_job):
+        await asyncio.to_thread(barrier.wait)
+
+    barrier = threading.Barrier(3, timeout=SOON_S)
+    consumers = [server.work_queue("q").consume(each) for each in (meet, lambda _: barrier.wait())]
+    barrier.wait()
+    for consumer in consumers:
+        consumer.stop()
+        consumer.wait()
+    assert left(server) == []
+
+
+def test_mistakes_are_raised_by_the_call(server):
+    for function in (None, lambda: None, lambda _: (yield)):
+        with pytest.raises(TypeError, match="takes the job"):
+            server.work_queue("q").consume(function)
+    with pytest.raises(ValueError, match="stop_timeout_s"):
+        server.work_queue("q", stop_timeout_s=-1)
+
+
+def by_hand(queue, function):
+    def loop():
+        while True:
+            with queue.take() as job:
+                function(job)
+
+    in_thread(loop)
+
+
+starts = pytest.mark.parametrize("start", [trimaran.recipes.BlockingWorkQueue.consume, by_hand])
+
+
+@starts
+def test_closing_waits_for_the_current_job_and_takes_no_other(server, start):
+    def work(_job):
+        began.set()
+        until(lambda: is_draining(client.inner))
+        (inner := client.work_queue("inner")).enqueue(b"")
+        with client.lock("lock"), inner.take():
+            pass
+
+    began = threading.Event()
+    with trimaran.connect_blocking(server.client_urls) as client:
+        for name in ("q", "idle"):
+            start(client.work_queue(name, stop_timeout_s=FOREVER_S), work)
+        assert began.wait(SOON_S)
+    assert (left(server), server.leases()) == (["jobs"], ())
+
+
+@starts
+def test_job_that_outlasts_the_limit_is_given_back_with_a_warning(server, caplog, start):
+    jobs, finish = [], threading.Event()
+    with trimaran.connect_blocking(server.client_urls) as client:
+        start(client.work_queue("q", stop_timeout_s=0), lambda job: (jobs.append(job), finish.wait()))
+        until(lambda: jobs)
+    assert (jobs[0].lost, left(server), caplog.text.count("stop_timeout_s")) == (True, ["attempts", "jobs", "jobs"], 1)
+    finish.set()
+
+
+def test_stop_keeps_the_job_of_a_thread_that_outlasts_the_limit(server):
+    jobs, finish = [], threading.Event()
+    consumer = server.work_queue("q", stop_timeout_s=0).consume(lambda job: (jobs.append(job), finish.wait()))
+    until(lambda: jobs)
+    consumer.stop()
+    assert (jobs[0].lost, "claims" in left(server)) == (True, True)
+    finish.set()
+    consumer.wait()
+    assert left(server) == ["attempts", "jobs", "jobs"]
+
+
+@pytest.mark.parametrize("is_consumer", [False, True])
+async def test_async_client_waits_for_the_current_job(server, is_consumer):
+    async def work(_job):
+        began.set()
+        await anyio.to_thread.run_sync(until, lambda: is_draining(client))
+
+    async def loop():
+        with suppress(ClientClosed):
+            while True:
+                async with queue.take() as job:
+                    await work(job)
+
+    began = anyio.Event()
+    async with anyio.create_task_group() as tasks, trimaran.connect(server.client_urls) as client:
+        queue = client.work_queue("q", stop_timeout_s=FOREVER_S)
+        queue.consume(work) if is_consumer else tasks.start_soon(loop)
+        await began.wait()
+    assert left(server) == ["jobs"]
+
+
+async def test_async_function_is_cancelled_at_the_limit(server):
+    async def work(_job):
+        began.set()
+        await anyio.sleep_forever()
+
+    began = anyio.Event()
+    async with trimaran.connect(server.client_urls) as client:
+        client.work_queue("q", stop_timeout_s=0).consume(work)
+        await began.wait()
+    assert left(server) == ["attempts", "jobs", "jobs"]
+
+
+async def test_closing_does_not_wait_for_the_closers_own_block(server):
+    blocking, client = trimaran.connect_blocking(server.client_urls), await trimaran.connect(server.client_urls)
+    with blocking.work_queue("q", stop_timeout_s=FOREVER_S).take():
+        blocking.close()
+    with pytest.raises(trimaran.recipes.JobLost):
+        async with client.work_queue("q", stop_timeout_s=FOREVER_S).take():
+            await client.aclose()
+    assert server.work_queue("q").count() == 2
+
+
+PROGRAM = """
+import asyncio, os, signal, sys, threading, time, trimaran, trimaran_client.in_progress, warnings
+warnings.simplefilter("ignore", ResourceWarning)
+trimaran_client.in_progress.GRACE_S = 600
+queue = trimaran.connect_blocking(sys.argv[1]).work_queue("q", stop_timeout_s=600)
+began = threading.Event()
+
+def until(condition):
+    began.set()
+    while not condition():
+        time.sleep(0.01)
+
+def work(_job):
+    until(lambda: trimaran_client.in_progress.in_progress().is_exiting or not threading.main_thread().is_alive())
+
+async def work_in_pool(job):
+    work(job)
+    await asyncio.to_thread(int)
+
+def loop():
+    for _ in range(2):
+        try:
+            with queue.take(timeout_s=0) as job:
+                work(job)
+        except trimaran.client.ClientClosed:
+            pass
+"""
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("start", "expected"),
+    [
+        ("queue.consume(work)", ["jobs"]),
+        ("queue.consume(work_in_pool)", ["jobs"]),
+        ("threading.Thread(target=loop, daemon=True).start()", ["jobs"]),
+        ("threading.Thread(target=loop).start()", []),
+    ],
+)
+def test_exit_waits_for_the_current_job_and_takes_no_other(server, tmp_path, start, expected):
+    run(f"{PROGRAM}\n{start}\nbegan.wait()", tmp_path, *server.client_urls)
+    assert left(server) == expected
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("wait", ["queue.consume(terminate).wait()", "asyncio.run(main())"])
+def test_wait_returns_after_sigterm_and_the_current_job(server, tmp_path, wait):
+    program = f"""{PROGRAM}
+def terminate(_job):
+    until(lambda: callable(signal.getsignal(signal.SIGTERM)))
+    os.kill(os.getpid(), signal.SIGTERM)
+    until(lambda: trimaran_client.workers.CURRENT_WORKER.get()._is_stopping)
+
+async def main():
+    async with trimaran.connect(sys.argv[1]) as client:
+        await client.work_queue("q", stop_timeout_s=600).consume(terminate).wait()
+
+{wait}
+print(queue.count(), signal.getsignal(signal.SIGTERM).name)
+"""
+    assert run(program, tmp_path, *server.client_urls) == ["1 SIG_DFL"]

@@ -1,0 +1,217 @@
+"""trimaran_django, and the database connections of background runs. Each project runs in processes of its own."""
+
+import re
+
+import pytest
+
+from tests.plugins.client.embedded.programs import run
+from tests.plugins.commands.composed import shell
+from tests.plugins.order.server import USER, one_postgres
+from tests.servers import REPOSITORY
+
+pytestmark = pytest.mark.long
+
+SETTINGS = """
+INSTALLED_APPS = ["django.contrib.contenttypes", "django.contrib.staticfiles", "jobs"]
+STATIC_URL, STATIC_ROOT = "/static/", "static"
+DATABASES = {"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "db", "TEST": {"NAME": "test.db"}}}
+TRIMARAN = {"location": "real-data", "backup_url": "real-backup", "audit_log": "real-audit", "max_txn_ops": 20}
+TEST_RUNNER = "trimaran_django.testing.Runner"
+"""
+JOBS = """
+import threading
+from asgiref.sync import sync_to_async
+from trimaran_django import store
+
+app = store.namespace("app/").using(timeout_s=60)
+flag, first, second = app.typed(int).live("flag", default=0), app.work_queue("first"), app.work_queue("second")
+others = app.election("election"), app.queue("queue"), app.priority_queue("priorities")
+
+@app.lock("lock")
+def forward(job):
+    job.release() if job.value == b"later" else second.enqueue(b"%d" % int(job.value))
+
+async def finish(job):
+    thread = await sync_to_async(threading.current_thread)()
+    app.put("thread", thread.name.encode())
+    app.put("flag", job.value)
+
+consumers = second.consume(finish), first.consume(forward)
+report = store.periodic("report", 3600, lambda: app.queue("reports").enqueue(b""))
+"""
+TESTS = """
+import trimaran, trimaran_django
+from django.contrib.contenttypes.models import ContentType
+from django.test import TestCase
+from jobs import *
+from trimaran_django.testing import run_jobs
+
+store.put("from the import", b"")
+
+class First(TestCase):
+    def setUp(self):
+        trimaran_django.start()
+        assert (store.get_prefix("").revision, flag.next(60)) == (1, 0)
+
+    def test_jobs(self):
+        with self.captureOnCommitCallbacks(execute=True):
+            first.enqueue(b"later")
+            first.enqueue_on_commit(b"7")
+            assert first.count() == 1
+        assert (run_jobs(), first.count(), flag.next(60), app.get("thread").value) == (3, 1, 7, b"MainThread")
+        assert ContentType.objects.exists() and report.last_run() is None
+
+    def test_errors(self):
+        first.enqueue(b"no number")
+        self.assertRaises(ValueError, run_jobs)
+        self.assertRaises(trimaran.errors.TooManyOps, store.txn, success=[trimaran.Get("k")] * 21)
+        assert store.increment("n") == 1
+
+class Second(First):
+    pass
+"""
+MANAGE = """
+import multiprocessing, os
+from django.core.management import execute_from_command_line
+
+if __name__ == "__main__":
+    multiprocessing.set_start_method(os.getenv("METHOD", "fork"))
+    execute_from_command_line()
+"""
+
+
+@pytest.fixture
+def project(tmp_path, monkeypatch):
+    monkeypatch.setenv("DJANGO_SETTINGS_MODULE", "settings")
+    for name, text in {"settings": SETTINGS, "jobs": JOBS, "test_jobs": TESTS, "manage": MANAGE}.items():
+        (tmp_path / f"{name}.py").write_text(text)
+    return tmp_path
+
+
+@pytest.mark.parametrize(
+    ("command", "expected"),
+    [
+        ("python manage.py migrate; python manage.py collectstatic --no-input", "static files"),
+        ("python manage.py test", "Ran 4 tests"),
+        ("python manage.py test --parallel 2", "Ran 4 tests"),
+        ("METHOD=spawn python manage.py test --parallel 2 --debug-sql", "Ran 4 tests"),
+        ("pytest -p trimaran_django.fixtures -n 2", "4 passed"),
+        ("! pytest", "would use the real store"),
+        ("! python manage.py test --testrunner django.test.runner.DiscoverRunner", "would use the real store"),
+    ],
+)
+def test_commands_and_tests_leave_the_configured_store_alone(project, command, expected):
+    assert expected in shell(project, f"{command} 2>&1")
+    assert not list(project.glob("real-*"))
+
+
+def test_jobs_run_after_start_and_after_their_commit(project):
+    program = """
+        import django, trimaran_django
+        django.setup()
+        from django.db import transaction
+        from jobs import *
+
+        for value in (b"1", b"2"):
+            with transaction.atomic():
+                first.enqueue_on_commit(value)
+                transaction.set_rollback(value == b"1")
+        print(first.count(), flag.next(60), report.last_run())
+        trimaran_django.start()
+        trimaran_django.start()
+        print(flag.next(60), app.queue("reports").dequeue())
+        trimaran_django.stop()
+        trimaran_django.start()
+        consumers[0].stop()
+        late = second.consume(lambda job: (print(job.value), late.stop()))
+        first.enqueue(b"3")
+        late.wait()
+        trimaran_django.stop()
+    """
+    assert run(program, project) == ["1 0 None", "2 b''", "b'3'"]
+
+
+@pytest.fixture(scope="module")
+def postgres():
+    with one_postgres() as server:
+        yield server
+
+
+#: Each of `functions` makes a query. The server drops all connections after each run, and no run may fail.
+DROPPING = """
+def drop():
+    with psycopg.connect(sys.argv[1], autocommit=True) as admin:
+        others = "backend_type = 'client backend' AND pid <> pg_backend_pid()"
+        admin.execute(f"SELECT pg_terminate_backend(pid, 9000) FROM pg_stat_activity WHERE {others}")
+
+async def main():
+    async with trimaran.open_node_asyncio(storage="memory") as node:
+        for number, function in enumerate(functions * 2):
+            job = node.periodic(str(number), 3600, function)
+            while not await job.last_run():
+                await asyncio.sleep(0.01)
+            await job.stop()
+            drop()
+
+asyncio.run(main())
+with trimaran.open_node_blocking(storage="memory") as node:
+    queue = node.work_queue("queue", attempts_max=1)
+    for function in functions * 2:
+        queue.enqueue(b"")
+        consumer = queue.consume(function)
+        while queue.count():
+            time.sleep(0.01)
+        consumer.stop()
+        drop()
+"""
+IMPORTS = "import asyncio, logging, psycopg, sys, time, trimaran\nlogging.getLogger('psycopg').setLevel('ERROR')\n"
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        {},
+        {"CONN_MAX_AGE": None, "CONN_HEALTH_CHECKS": True},
+        {"OPTIONS": {"pool": {"min_size": 1, "max_size": 1}}, "CONN_HEALTH_CHECKS": True},
+    ],
+    ids=["default", "persistent", "pool"],
+)
+def test_each_run_has_a_working_connection(postgres, tmp_path, options):
+    database = {"ENGINE": "django.db.backends.postgresql", "NAME": "postgres", "USER": USER, **options}
+    program = f"""
+import django.conf, django.db, warnings
+from asgiref.sync import sync_to_async
+warnings.filterwarnings("ignore", ".*psycopg.Connection")  # a persistent one ends with its thread
+django.conf.settings.configure(DATABASES={{"default": {database | {"HOST": "127.0.0.1", "PORT": postgres.port}}}})
+django.setup()
+
+def query(_job):
+    with django.db.connection.cursor() as cursor:
+        print(*cursor.execute("SELECT 1").fetchone())
+
+async def query_async(job):
+    await sync_to_async(query)(job)
+
+functions = [query, query_async]
+{DROPPING}
+django.db.connection.close_pool()
+"""
+    assert run(IMPORTS + program, tmp_path, postgres.dsn()) == ["1"] * 8
+
+
+def test_manuals_functions_for_sqlalchemy_and_flask_have_working_connections(postgres, tmp_path):
+    program = f"""
+import flask, flask_sqlalchemy, sqlalchemy
+from sqlalchemy.orm import Session
+url, options = "postgresql+psycopg://{USER}@127.0.0.1:{postgres.port}/postgres", dict(pool_pre_ping=True)
+engine, app = sqlalchemy.create_engine(url, **options), flask.Flask("shop")
+app.config.update(SQLALCHEMY_DATABASE_URI=url, SQLALCHEMY_ENGINE_OPTIONS=options)
+db = flask_sqlalchemy.SQLAlchemy(app)
+ship = lambda session, _job: print(session.scalar(sqlalchemy.text("SELECT 1")))
+{re.search("def with_sqlalchemy[^`]*", (REPOSITORY / "docs/recipes.md").read_text())[0]}
+functions = [with_sqlalchemy, with_flask]
+{DROPPING}
+with app.app_context():
+    engine.dispose(), db.engine.dispose()
+"""
+    assert run(IMPORTS + program, tmp_path, postgres.dsn()) == ["1"] * 8
