@@ -28,6 +28,11 @@ class Doer(NamedTuple):
     loop: object
     is_daemon: bool
 
+    @property
+    def is_paused(self) -> bool:
+        is_thread = isinstance(self.identity, threading.Thread)
+        return self.is_daemon and (in_progress().is_exiting if is_thread else in_progress().is_ending)
+
 
 class Work(NamedTuple):
     """`owner` is its client's Workers, and `limit_s` how long a stop waits for it."""
@@ -53,16 +58,29 @@ class InProgress:
         """Whether daemons must take no further job. That ends again, because other threads may keep the program running."""
         return SYSTEM.monotonic() < self._exiting_until
 
-    def left_s(self, limit_s: float) -> float:
-        """The part of a limit that the exit has not used up."""
-        return limit_s - self._waited_s if self.is_exiting else limit_s
+    @property
+    def is_ending(self) -> bool:
+        """Like `is_exiting`, but also during `atexit`. Only consumers obey it, because a hook may wait for a daemon thread."""
+        if self._exiting_until == -inf:
+            return False
+        return self.is_exiting or not any(each.is_alive() and not each.daemon for each in threading.enumerate())
+
+    @property
+    def waited_s(self) -> float:
+        """How much of each limit the exit has used up."""
+        return self._waited_s if self.is_ending else 0.0
 
     def wait_at_exit(self) -> None:
+        self._exiting_until = inf
         began, current = SYSTEM.monotonic(), self.work.copy().items()
-        while any(work.doer.is_daemon and key in self.work and self._waited_s < work.limit_s for key, work in current):
+        try:
+            while any(
+                each.doer.is_daemon and key in self.work and self._waited_s < each.limit_s for key, each in current
+            ):
+                threading.Event().wait(POLL_S)
+                self._waited_s = SYSTEM.monotonic() - began
+        finally:
             self._exiting_until = SYSTEM.monotonic() + GRACE_S
-            threading.Event().wait(POLL_S)
-            self._waited_s = SYSTEM.monotonic() - began
 
 
 _BY_PROCESS: Final[dict[Process, InProgress]] = {}

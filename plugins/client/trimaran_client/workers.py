@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 from contextvars import ContextVar
 from datetime import timedelta
 from typing import Final, Protocol
@@ -67,9 +68,9 @@ class Workers:
             )
 
     def may_take(self, doer: Doer) -> bool:
-        """False for a daemon while the main thread ends. Raises ClientClosed while closing. Work in progress may always."""
+        """False if the exit has paused it; raises ClientClosed while closing. Work in progress is exempt from both."""
         is_closing = doer.loop in self._draining
-        if not (is_closing or (doer.is_daemon and in_progress().is_exiting)):
+        if not (is_closing or doer.is_paused):
             return True
         is_working = any(work.doer.identity in (doer.identity, CURRENT_WORKER.get()) for work in in_progress().all())
         if is_closing and not is_working:
@@ -91,7 +92,7 @@ class Workers:
 
     async def drain(self) -> None:
         """Stop the workers, and give the open blocks of `take` the same time."""
-        began = anyio.current_time() + in_progress().left_s(0)
+        began = anyio.current_time() - in_progress().waited_s
         self._draining.add(running_loop())
         try:
             await self.stop_all()
@@ -105,7 +106,8 @@ class Workers:
 
     def _blocks(self) -> list[Work]:
         own = [work for work in in_progress().all() if work.owner is self and work.doer.loop == running_loop()]
-        skipped = *self._places.copy(), *self.closers, anyio.get_current_task().coro
+        ended = [] if (main := threading.main_thread()).is_alive() else [main]
+        skipped = *ended, *self._places.copy(), *self.closers, anyio.get_current_task().coro
         return [work for work in own if work.doer.identity not in skipped]
 
     async def finish(self, *, wait: bool) -> None:

@@ -16,6 +16,5 @@ def pytest_addoption() -> None:
 
 @pytest.fixture(autouse=True)
 def _empty_trimaran_store() -> Iterator[None]:
-    PROJECT.close()
-    yield
-    PROJECT.close()
+    with PROJECT.one_test():
+        yield

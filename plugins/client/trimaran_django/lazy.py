@@ -9,22 +9,27 @@ from __future__ import annotations
 from collections.abc import Callable
 from datetime import timedelta
 from functools import partial
-from typing import TYPE_CHECKING, Any, Unpack
+from typing import TYPE_CHECKING, Any, Final, Unpack, cast
 
 from django.db import transaction
 
-from trimaran_client.background.calling import check_consumer
+from trimaran_client.background.calling import JobFunction, check_consumer
 from trimaran_client.blocking.client import BlockingClient
 from trimaran_client.blocking.handles import BlockingConsumer, BlockingHandle, BlockingPeriodicJob
 from trimaran_client.blocking.lock import BlockingLock
 from trimaran_client.blocking.queues import BlockingJob, BlockingPriorityQueue, BlockingQueue, BlockingWorkQueue
 from trimaran_client.blocking.sessions import BlockingElection
 from trimaran_client.blocking.typed import BlockingCodecView, BlockingLive
+from trimaran_client.client import Client
 from trimaran_client.forking import Process
+from trimaran_client.namespace import unwrapped
 from trimaran_client.periodic.job import F
 from trimaran_client.queues.work_queue import WorkQueueOptions
 from trimaran_client.requests import KeyLike
 from trimaran_django.project import PROJECT
+
+#: Checks the arguments of a declaration, so that tests find a mistake although they start no job. It sends nothing.
+_CHECKING: Final = Client(cast(Any, None))
 
 
 class _Lazy:
@@ -78,10 +83,14 @@ class _Declared(_Lazy, BlockingHandle[Any]):
 
 class _PeriodicJob(_Declared, BlockingPeriodicJob):
     def start(self, function: F) -> F:
-        PROJECT.declare(self, self._later("start", function))
+        JobFunction(function, has_own_loop=True)  # checks it
+        PROJECT.declare(self, self._later("start", function), self._full_key)
         return function
 
     __call__ = start
+
+    def _full_key(self) -> bytes:
+        return unwrapped(self.inner._settings.client.backend, self.inner._settings.key)[1]
 
 
 class DeclaredConsumer(_Declared, BlockingConsumer):
@@ -124,6 +133,7 @@ class Store(_Lazy, BlockingClient):
     """The class of `store`. Making a view, lock, queue, election, live value or periodic job opens nothing."""
 
     def work_queue(self, name: KeyLike, **options: Unpack[WorkQueueOptions]) -> WorkQueue:
+        _CHECKING.work_queue(name, **options)
         return WorkQueue(self._later("work_queue", name, **options))
 
     if not TYPE_CHECKING:  # they have the signatures of the base class
@@ -132,6 +142,7 @@ class Store(_Lazy, BlockingClient):
         queue, priority_queue = _deriving("queue", BlockingQueue), _deriving("priority_queue", BlockingPriorityQueue)
 
         def periodic(self, name: KeyLike, every: Any, function: Any = None, **options: Any) -> BlockingPeriodicJob:
+            _CHECKING.periodic(name, every, **options)
             job = _PeriodicJob(self._later("periodic", name, every, **options))
             if function is not None:
                 job.start(function)

@@ -7,9 +7,11 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Hashable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
-from typing import Any, Final
+from traceback import walk_stack
+from typing import Any, Final, NamedTuple
 
 from django.apps import apps
 from django.conf import settings
@@ -21,16 +23,24 @@ from trimaran_client.blocking.client import OpenClient
 from trimaran_client.forking import Process
 from trimaran_client.log_relay import LOG
 
-#: The settings that a test's store takes over. They decide which requests succeed, and write nothing.
+#: The settings that a test's store inherits. They decide which requests succeed, and write nothing.
 _FOR_TESTS: Final = ("admission", "max_request_bytes", "max_txn_ops")
+
+
+class Declaration(NamedTuple):
+    """`identify` opens the store; of the declarations for which it gives the same result, the last counts."""
+
+    start: Callable[[], object]
+    identify: Callable[[], Hashable]
+    is_from_import: bool
 
 
 class Project:
     def __init__(self) -> None:
         #: Set by the test runner and the pytest plugin.
         self.is_isolated = False
-        #: The function that starts each job, by its handle.
-        self.jobs: dict[object, Callable[[], object]] = {}
+        #: By their handles.
+        self.jobs: dict[object, Declaration] = {}
         self.started_in: Process | None = None
         #: Has one client at most. A lock would be unsafe in a fork, so threads may open several, and `setdefault` chooses.
         self.opened: dict[None, OpenClient] = {}
@@ -48,11 +58,29 @@ class Project:
         self.opened.clear()
 
     def isolate(self) -> None:
+        if (client := self.opened.get(None)) and client.inner.backend.endpoints:
+            raise ImproperlyConfigured("the real store was opened before the tests began: do not call it at import")
         self.is_isolated = True
         self.close()
 
-    def declare(self, handle: object, start_job: Callable[[], object]) -> None:
-        self.jobs[handle] = start_job
+    @contextmanager
+    def one_test(self) -> Iterator[None]:
+        """Give the block an empty store, and undo its changes to the jobs, except those of modules that it imports."""
+        before = self.jobs.copy()
+        self.close()
+        try:
+            yield
+        finally:
+            self.jobs = before | {handle: job for handle, job in self.jobs.items() if job.is_from_import}
+            self.close()
+
+    def declare(
+        self, handle: object, start_job: Callable[[], object], identify: Callable[[], Hashable] = object
+    ) -> None:
+        is_from_import = any(
+            "importlib._bootstrap" in frame.f_code.co_filename for frame, _ in walk_stack(sys._getframe())
+        )
+        self.jobs[handle] = Declaration(start_job, identify, is_from_import)
         if self.started_in is Process.current:
             start_job()
 
@@ -86,8 +114,8 @@ def start() -> None:
             PROJECT.client()
         PROJECT.started_in = Process.current
         request_started.connect(_warn_if_forked)
-        for start_job in list(PROJECT.jobs.values()):
-            start_job()
+        for job in {each.identify(): each for each in list(PROJECT.jobs.values())}.values():
+            job.start()
 
 
 def stop() -> None:

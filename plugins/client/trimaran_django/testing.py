@@ -6,16 +6,19 @@ import inspect
 import unittest
 from collections.abc import Awaitable
 from contextlib import ExitStack
-from typing import Any
+from typing import Any, Final
 
 from asgiref.sync import async_to_sync
 from django.test import runner
 
+from trimaran_client.detached import Missed
 from trimaran_client.queues.taking import QueueEmpty
 from trimaran_django.lazy import DeclaredConsumer
 from trimaran_django.project import PROJECT
 
 __all__ = ["Runner", "run_jobs"]
+
+_CURRENT_TEST: Final = ExitStack()
 
 
 def run_jobs() -> int:
@@ -41,8 +44,7 @@ def _run_next(consumer: DeclaredConsumer, done: set[str], released: ExitStack) -
         except QueueEmpty:
             return False
         if job.id in done:  # its function has released it, and might do so forever
-            stack.callback(job.release)
-            released.push(stack.pop_all())
+            released.callback(stack.pop_all().__exit__, Missed, Missed(), None)  # so this take is not an attempt
         elif inspect.isawaitable(result := consumer.function(job)):
             async_to_sync(_awaited)(result)
         done.add(job.id)
@@ -55,8 +57,12 @@ async def _awaited(call: Awaitable[object]) -> None:
 
 class _Isolating(unittest.TestResult):
     def startTest(self, test: unittest.TestCase) -> None:  # noqa: N802
-        PROJECT.close()
+        _CURRENT_TEST.enter_context(PROJECT.one_test())
         super().startTest(test)
+
+    def stopTest(self, test: unittest.TestCase) -> None:  # noqa: N802
+        super().stopTest(test)
+        _CURRENT_TEST.close()
 
 
 class _RemoteResult(_Isolating, runner.RemoteTestResult):  # type: ignore[misc]

@@ -14,7 +14,7 @@ pytestmark = pytest.mark.long
 SETTINGS = """
 INSTALLED_APPS = ["django.contrib.contenttypes", "django.contrib.staticfiles", "jobs"]
 STATIC_URL, STATIC_ROOT = "/static/", "static"
-DATABASES = {"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "db", "TEST": {"NAME": "test.db"}}}
+DATABASES = {"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "db"}}
 TRIMARAN = {"location": "real-data", "backup_url": "real-backup", "audit_log": "real-audit", "max_txn_ops": 20}
 TEST_RUNNER = "trimaran_django.testing.Runner"
 """
@@ -24,7 +24,8 @@ from asgiref.sync import sync_to_async
 from trimaran_django import store
 
 app = store.namespace("app/").using(timeout_s=60)
-flag, first, second = app.typed(int).live("flag", default=0), app.work_queue("first"), app.work_queue("second")
+flag = app.typed(int).live("flag", default=0)
+first, second = app.work_queue("first", attempts_max=2, retry_delay_s=600), app.work_queue("second")
 others = app.election("election"), app.queue("queue"), app.priority_queue("priorities")
 
 @app.lock("lock")
@@ -36,6 +37,7 @@ async def finish(job):
     app.put("thread", thread.name.encode())
     app.put("flag", job.value)
 
+store.periodic("report", 3600, lambda: app.queue("reports").enqueue(b"replaced"))
 consumers = second.consume(finish), first.consume(forward)
 report = store.periodic("report", 3600, lambda: app.queue("reports").enqueue(b""))
 """
@@ -65,7 +67,13 @@ class First(TestCase):
         first.enqueue(b"no number")
         self.assertRaises(ValueError, run_jobs)
         self.assertRaises(trimaran.errors.TooManyOps, store.txn, success=[trimaran.Get("k")] * 21)
+        self.assertRaises(ValueError, store.periodic, "job", -1)
         assert store.increment("n") == 1
+        consumers[0].stop()  # both last only for this test
+        second.consume((seen := []).append)
+        import imported_late
+        second.enqueue(b""), imported_late.queue.enqueue(b"")
+        assert (run_jobs(), len(seen)) == (2, 1)
 
 class Second(First):
     pass
@@ -85,6 +93,7 @@ def project(tmp_path, monkeypatch):
     monkeypatch.setenv("DJANGO_SETTINGS_MODULE", "settings")
     for name, text in {"settings": SETTINGS, "jobs": JOBS, "test_jobs": TESTS, "manage": MANAGE}.items():
         (tmp_path / f"{name}.py").write_text(text)
+    (tmp_path / "imported_late.py").write_text("from jobs import app\n(queue := app.work_queue('late')).consume(id)")
     return tmp_path
 
 

@@ -23,7 +23,8 @@ class Handle:
         """Start no more runs in this process. Waits for the current one, within `stop_timeout_s`, unless that is the caller."""
         if worker := self._workers.get(Process.current):
             worker.request_stop()
-            if CURRENT_WORKER.get() is not worker:
+            caller = CURRENT_WORKER.get()  # if it is stopping too, the two might wait for each other
+            if not (isinstance(caller, BaseWorker) and caller._is_stopping):
                 with anyio.move_on_after(worker.stop_timeout_s):
                     await worker.ended.wait()
                 worker.time_out()

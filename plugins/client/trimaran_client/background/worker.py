@@ -61,7 +61,7 @@ class BaseWorker(ABC):
 
     @property
     def drain_s(self) -> float:
-        return in_progress().left_s(drain_limit_s(self.stop_timeout_s))
+        return drain_limit_s(self.stop_timeout_s) - in_progress().waited_s
 
     def request_stop(self) -> None:
         self._is_stopping = True

@@ -16,6 +16,7 @@ from trimaran_client.backend import Backend
 from trimaran_client.background.calling import JobFunction
 from trimaran_client.background.handle import Handle
 from trimaran_client.background.worker import BaseWorker
+from trimaran_client.detached import Missed
 from trimaran_client.forking import Process
 from trimaran_client.in_progress import Doer
 from trimaran_client.log_relay import LOG
@@ -54,12 +55,15 @@ class ConsumingWorker(BaseWorker):
             self._whole.cancel()
 
     async def _run_next(self) -> None:
-        delivery, failure = self._take(self._doer), None
+        delivery = self._take(self._doer)
+        failure: BaseException | None = None
         if (job := await self._while_idle(delivery.__aenter__)) is None:
             return
         self._running, self._logged = job, ""
         try:
-            failure = await self._call(job)
+            failure = (
+                Missed() if self._doer.is_paused else await self._call(job)
+            )  # the exit may have overtaken the take
         except BaseException as error:
             failure = error
             raise
@@ -78,7 +82,7 @@ class ConsumingWorker(BaseWorker):
             await anyio.lowlevel.checkpoint_if_cancelled()
             LOG.exception("%s failed on job %s, in attempt %d", self._what, job.id, job.attempt)
             if not main_thread().is_alive() and "after interpreter shutdown" in str(error):  # so would every job
-                LOG.error("%s stops, because thread pools need the main thread: let that call wait()", self._what)
+                LOG.error("%s stops, because thread pools end with the main thread: call wait() there", self._what)
                 self.request_stop()
             return error if isinstance(error, Exception) else RuntimeError("cancelled")  # so that its retry is delayed
         return None

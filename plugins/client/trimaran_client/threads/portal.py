@@ -149,7 +149,7 @@ class _CloseAtExit:
                     if not runner.is_forked:
                         limit_s = max((work.limit_s for work in in_progress().all()), default=0)
                         runner.close()
-                        wait_any((runner.closed,), _EXIT_S + max(in_progress().left_s(limit_s), 0))
+                        wait_any((runner.closed,), _EXIT_S + max(limit_s - in_progress().waited_s, 0))
 
 
 atexit.register(_CloseAtExit())

@@ -79,6 +79,18 @@ def test_each_call_adds_a_consumer(server):
     assert left(server) == []
 
 
+def test_consumers_can_stop_each_other(server):
+    def stop_both(_job):
+        barrier.wait()
+        for each in consumers:
+            each.stop()
+
+    barrier = threading.Barrier(3, timeout=SOON_S)
+    consumers = [server.work_queue("q").consume(stop_both) for _ in range(2)]
+    barrier.wait()
+    until(lambda: not left(server))
+
+
 def test_mistakes_are_raised_by_the_call(server):
     for function in (None, lambda: None, lambda _: (yield)):
         with pytest.raises(TypeError, match="takes the job"):
@@ -216,6 +228,7 @@ def loop():
         ("queue.consume(work_in_pool)", ["jobs"]),
         ("threading.Thread(target=loop, daemon=True).start()", ["jobs"]),
         ("threading.Thread(target=loop).start()", []),
+        ("(own := queue.take()).__enter__(); began.set()", ["attempts", "jobs", "jobs"]),
     ],
 )
 def test_exit_waits_for_the_current_job_and_takes_no_other(server, tmp_path, start, expected):
@@ -240,3 +253,21 @@ async def main():
 print(queue.count(), signal.getsignal(signal.SIGTERM).name)
 """
     assert run(program, tmp_path, *server.client_urls) == ["1 SIG_DFL"]
+
+
+@pytest.mark.long
+def test_consumer_takes_no_job_during_exit_hooks(server, tmp_path):
+    program = f"""{PROGRAM}
+import atexit, unittest.mock
+from trimaran_client.queues import delivery
+trimaran_client.in_progress.GRACE_S = 0
+queue.consume(print)
+
+@atexit.register
+def slow_hook():
+    delivery.read_together = reads = unittest.mock.AsyncMock(wraps=delivery.read_together)
+    queue.enqueue(b"")
+    until(lambda: reads.call_count > 2 or not queue.count())
+"""
+    server.delete_prefix("q/")
+    assert (run(program, tmp_path, *server.client_urls), left(server)) == ([], ["jobs"])

@@ -166,7 +166,11 @@ async def use_work_queue(program: Program) -> None:
     )
     while await program.continues():
         drawn, value = random.random(), program.value()
-        if drawn < 0.6:
+        if drawn < 0.1:
+            consumer = queue.consume(partial(_consume, program, jobs))
+            await program.sleep(2 * random.random())
+            await consumer.stop()
+        elif drawn < 0.6:
             await _take(program, queue, jobs)
         elif drawn < 0.7:
             await program.attempt("count", queue.count)
@@ -185,6 +189,16 @@ async def use_work_queue(program: Program) -> None:
         fewest = min(count, fewest or count)
         await _take(program, queue, jobs)
     await program.linger()
+
+
+async def _consume(program: Program, jobs: _Jobs, job: Job) -> None:
+    if program.is_alive:
+        with holding(Holder(program, job.key, lambda: job.lost, job.held)):
+            await program.sleep(program.random.choice((0, 0.3)))
+    if program.random.random() < 0.3:
+        raise RuntimeError("the work has failed")
+    await job.ack(Put(_DONE + job.value))
+    jobs.acknowledged.append(job.value)
 
 
 async def _take(program: Program, queue: WorkQueue, jobs: _Jobs) -> None:
