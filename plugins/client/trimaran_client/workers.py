@@ -21,8 +21,8 @@ DRAIN_S: Final = 5.0
 
 
 def checked_stop_timeout(stop_timeout_s: float | timedelta | None) -> float | None:
-    if (limit_s := seconds(stop_timeout_s)) is not None and not limit_s >= 0:
-        raise ValueError(f"stop_timeout_s must be 0 or more seconds, got {stop_timeout_s}")
+    if (limit_s := seconds(stop_timeout_s)) is not None and not (isinstance(limit_s, int | float) and limit_s >= 0):
+        raise ValueError(f"stop_timeout_s must be 0 or more seconds, got {stop_timeout_s!r}")
     return limit_s
 
 

@@ -6,10 +6,12 @@ the store whenever a tool inspects a module, and would hide a `with` statement f
 
 from __future__ import annotations
 
+import inspect
 from collections.abc import Callable
 from datetime import timedelta
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, Unpack, cast
+from types import EllipsisType
+from typing import TYPE_CHECKING, Any, Final, Self, Unpack, cast
 
 from django.db import transaction
 
@@ -44,6 +46,10 @@ class _Lazy:
         self._make = make
         self._made: dict[object, object] = {}
 
+    def __deepcopy__(self, _memo: object) -> Self:
+        """Return itself. Django copies the attributes that `setUpTestData` has set."""
+        return self
+
     def _real(self) -> Any:
         if (found := self._made.get(client := PROJECT.client())) is None:
             found = self._made.setdefault(client, self._make())
@@ -62,10 +68,18 @@ class _Lazy:
             return getattr(super(), "__getattr__", self.__getattribute__)(name)
 
 
-def _deriving(method: str, real: type | None = None) -> Callable[..., _Lazy]:
-    """Make a method that returns a lazy object of the class `real`, or else of its own class."""
-    kind = real if real is None or issubclass(real, _Lazy) else type(real.__name__, (_Lazy, real), {})
-    return lambda self, *args, **kwargs: (kind or type(self))(self._later(method, *args, **kwargs))
+def _deriving(method: Callable[..., object], real: type) -> Callable[..., _Lazy]:
+    """Make a method that returns a lazy object of the class `real`."""
+    kind, signature = (
+        real if issubclass(real, _Lazy) else type(real.__name__, (_Lazy, real), {}),
+        inspect.signature(method),
+    )
+
+    def derive(self: _Lazy, /, *args: object, **kwargs: object) -> _Lazy:
+        signature.bind(self, *args, **kwargs)
+        return kind(self._later(method.__name__, *args, **kwargs))
+
+    return derive
 
 
 class _Declared(_Lazy, BlockingHandle[Any]):
@@ -126,7 +140,7 @@ class WorkQueue(_Lazy, BlockingWorkQueue):
 
 class _CodecView(_Lazy, BlockingCodecView[Any]):
     if not TYPE_CHECKING:
-        live = _deriving("live", BlockingLive)
+        live = _deriving(BlockingCodecView.live, BlockingLive)
 
 
 class Store(_Lazy, BlockingClient):
@@ -136,10 +150,20 @@ class Store(_Lazy, BlockingClient):
         _CHECKING.work_queue(name, **options)
         return WorkQueue(self._later("work_queue", name, **options))
 
+    def namespace(self, prefix: KeyLike) -> Store:
+        return Store(self._later("namespace", prefix))
+
+    def using(
+        self, *, timeout_s: float | timedelta | EllipsisType | None = ..., require_leader: bool | None = None
+    ) -> Store:
+        return Store(self._later("using", timeout_s=timeout_s, require_leader=require_leader))
+
     if not TYPE_CHECKING:  # they have the signatures of the base class
-        using, namespace, typed = _deriving("using"), _deriving("namespace"), _deriving("typed", _CodecView)
-        lock, election = _deriving("lock", BlockingLock), _deriving("election", BlockingElection)
-        queue, priority_queue = _deriving("queue", BlockingQueue), _deriving("priority_queue", BlockingPriorityQueue)
+        typed = _deriving(BlockingClient.typed, _CodecView)
+        lock = _deriving(BlockingClient.lock, BlockingLock)
+        election = _deriving(BlockingClient.election, BlockingElection)
+        queue = _deriving(BlockingClient.queue, BlockingQueue)
+        priority_queue = _deriving(BlockingClient.priority_queue, BlockingPriorityQueue)
 
         def periodic(self, name: KeyLike, every: Any, function: Any = None, **options: Any) -> BlockingPeriodicJob:
             _CHECKING.periodic(name, every, **options)

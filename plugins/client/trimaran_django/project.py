@@ -96,7 +96,7 @@ class Project:
                 "the option -p trimaran_django.fixtures"
             )
         if not any(map(given.get, ("location", "data_dir", "config_file"))):
-            raise ImproperlyConfigured('settings.TRIMARAN names no store: add "location": BASE_DIR / "data"')
+            raise ImproperlyConfigured('settings.TRIMARAN names no store: it needs the key "location", in lower case')
         return trimaran.open_store_blocking(**given)
 
 
@@ -129,7 +129,8 @@ def _warn_if_forked(**_: object) -> None:
     request_started.disconnect(_warn_if_forked)
     if PROJECT.jobs and PROJECT.started_in and PROJECT.started_in.is_ancestor:
         LOG.warning(
-            "jobs run only in the server's master, where a reload keeps their old code: call start() after the fork"
+            "jobs run only in the server's master, where a reload keeps their old code: "
+            "call start() in gunicorn's post_worker_init, or give uWSGI --lazy-apps"
         )
 
 

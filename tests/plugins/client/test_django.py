@@ -51,6 +51,10 @@ from trimaran_django.testing import run_jobs
 store.put("from the import", b"")
 
 class First(TestCase):
+    @classmethod
+    def setUpTestData(cls):
+        cls.queue = first
+
     def setUp(self):
         trimaran_django.start()
         assert (store.get_prefix("").revision, flag.next(60)) == (1, 0)
@@ -59,7 +63,7 @@ class First(TestCase):
         with self.captureOnCommitCallbacks(execute=True):
             first.enqueue(b"later")
             first.enqueue_on_commit(b"7")
-            assert first.count() == 1
+            assert self.queue.count() == 1
         assert (run_jobs(), first.count(), flag.next(60), app.get("thread").value) == (3, 1, 7, b"MainThread")
         assert ContentType.objects.exists() and report.last_run() is None
 
@@ -68,6 +72,7 @@ class First(TestCase):
         self.assertRaises(ValueError, run_jobs)
         self.assertRaises(trimaran.errors.TooManyOps, store.txn, success=[trimaran.Get("k")] * 21)
         self.assertRaises(ValueError, store.periodic, "job", -1)
+        self.assertRaises(TypeError, store.lock, "lock", ttl=1)
         assert store.increment("n") == 1
         consumers[0].stop()  # both last only for this test
         second.consume((seen := []).append)

@@ -6,9 +6,8 @@ Does nothing unless the program has configured Django. Source: django/db/__init_
 from __future__ import annotations
 
 import sys
-import threading
 from collections.abc import AsyncIterator, Iterator
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, suppress
 
 from trimaran_client.log_relay import LOG
 from trimaran_client.tasks import in_asyncio_task
@@ -26,17 +25,18 @@ def clean_connections() -> Iterator[None]:
 @asynccontextmanager
 async def clean_async_connections() -> AsyncIterator[None]:
     """The run's queries get a thread of their own. In the default one, cleaning would close other tasks' cursors."""
-    # `sync_to_async` needs asyncio, and a thread pool, which refuses work once the main thread has ended.
-    if not (_uses_django() and in_asyncio_task() and threading.main_thread().is_alive()):
+    if not (_uses_django() and in_asyncio_task()):  # `sync_to_async` needs asyncio
         yield
         return
     from asgiref.sync import ThreadSensitiveContext, sync_to_async
 
-    async with ThreadSensitiveContext():
-        try:
-            yield
-        finally:
-            await sync_to_async(_clean)(is_last_use=True)
+    await (stack := AsyncExitStack()).enter_async_context(ThreadSensitiveContext())
+    stack.push_async_callback(sync_to_async(_clean), is_last_use=True)
+    try:
+        yield
+    finally:
+        with suppress(RuntimeError):  # thread pools refuse work once the main thread has ended
+            await stack.aclose()
 
 
 def _uses_django() -> bool:

@@ -80,6 +80,9 @@ class ConsumingWorker(BaseWorker):
             await self._function.call(job, self._adapt(job), may_leave_thread=True)
         except (Exception, asyncio.CancelledError) as error:  # the function may have awaited a cancelled task
             await anyio.lowlevel.checkpoint_if_cancelled()
+            if job.lost and isinstance(error, JobLost):
+                LOG.warning("%s was interrupted: %s", self._what, error)
+                return error
             LOG.exception("%s failed on job %s, in attempt %d", self._what, job.id, job.attempt)
             if not main_thread().is_alive() and "after interpreter shutdown" in str(error):  # so would every job
                 LOG.error("%s stops, because thread pools end with the main thread: call wait() there", self._what)
