@@ -30,8 +30,7 @@ class Doer(NamedTuple):
 
     @property
     def is_paused(self) -> bool:
-        is_thread = isinstance(self.identity, threading.Thread)
-        return self.is_daemon and (in_progress().is_exiting if is_thread else in_progress().is_ending)
+        return self.is_daemon and in_progress().is_exiting
 
 
 class Work(NamedTuple):
@@ -55,20 +54,13 @@ class InProgress:
 
     @property
     def is_exiting(self) -> bool:
-        """Whether daemons must take no further job. That ends again, because other threads may keep the program running."""
+        """Whether daemons must take no further job. That ends again, because other threads or exit hooks may need them."""
         return SYSTEM.monotonic() < self._exiting_until
-
-    @property
-    def is_ending(self) -> bool:
-        """Like `is_exiting`, but also during `atexit`. Only consumers obey it, because a hook may wait for a daemon thread."""
-        if self._exiting_until == -inf:
-            return False
-        return self.is_exiting or not any(each.is_alive() and not each.daemon for each in threading.enumerate())
 
     @property
     def waited_s(self) -> float:
         """How much of each limit the exit has used up."""
-        return self._waited_s if self.is_ending else 0.0
+        return self._waited_s if self.is_exiting else 0.0
 
     def wait_at_exit(self) -> None:
         self._exiting_until = inf

@@ -75,7 +75,7 @@ def _deriving(method: Callable[..., object], real: type) -> Callable[..., _Lazy]
         inspect.signature(method),
     )
 
-    def derive(self: _Lazy, /, *args: object, **kwargs: object) -> _Lazy:
+    def derive(self: _Lazy, /, *args: object, **kwargs: object) -> Any:
         signature.bind(self, *args, **kwargs)
         return kind(self._later(method.__name__, *args, **kwargs))
 

@@ -87,6 +87,7 @@ class ConsumingWorker(BaseWorker):
             if not main_thread().is_alive() and "after interpreter shutdown" in str(error):  # so would every job
                 LOG.error("%s stops, because thread pools end with the main thread: call wait() there", self._what)
                 self.request_stop()
+                return Missed()  # the attempt does not count
             return error if isinstance(error, Exception) else RuntimeError("cancelled")  # so that its retry is delayed
         return None
 

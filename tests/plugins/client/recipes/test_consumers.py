@@ -256,18 +256,20 @@ print(queue.count(), signal.getsignal(signal.SIGTERM).name)
 
 
 @pytest.mark.long
-def test_consumer_takes_no_job_during_exit_hooks(server, tmp_path):
+@pytest.mark.parametrize(("function", "expected"), [("work", []), ("work_in_pool", ["jobs"])])
+def test_job_during_a_slow_exit_hook_is_done_or_given_back_uncounted(server, tmp_path, function, expected):
     program = f"""{PROGRAM}
-import atexit, unittest.mock
-from trimaran_client.queues import delivery
+import atexit, logging
+logging.disable()
 trimaran_client.in_progress.GRACE_S = 0
-queue.consume(print)
+consumer = queue.consume({function})
 
 @atexit.register
 def slow_hook():
-    delivery.read_together = reads = unittest.mock.AsyncMock(wraps=delivery.read_together)
     queue.enqueue(b"")
-    until(lambda: reads.call_count > 2 or not queue.count())
+    began.wait()
+    consumer.stop()
 """
     server.delete_prefix("q/")
-    assert (run(program, tmp_path, *server.client_urls), left(server)) == ([], ["jobs"])
+    run(program, tmp_path, *server.client_urls)
+    assert left(server) == expected
