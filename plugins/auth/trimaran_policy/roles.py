@@ -10,7 +10,7 @@ from typing import Any, Final, NamedTuple
 
 from trimaran.api.keyrange import KeyRange, prefix_end
 from trimaran_support.tables import table
-from trimaran_support.text import NotTextError, text_of
+from trimaran_support.text import NotTextError, invisible_note, text_of
 
 #: The role keys that bind a whole class of callers.
 CLASSES: Final = ("authenticated", "anonymous", "embedded")
@@ -44,11 +44,16 @@ class Role(NamedTuple):
 def parse(content: bytes) -> list[Role]:
     """The roles in the order of the file. Raises ValueError."""
     try:
-        document = tomllib.loads(text_of(content))
+        return _roles(tomllib.loads(text := text_of(content)))
     except NotTextError as error:
         raise ValueError(f"line {error.line} {error}") from error
     except (tomllib.TOMLDecodeError, RecursionError) as error:
-        raise ValueError(f"invalid TOML: {error}") from error
+        raise ValueError(f"invalid TOML: {error}{invisible_note(text)}") from error
+    except ValueError as error:
+        raise ValueError(f"{error}{invisible_note(text)}") from error
+
+
+def _roles(document: Mapping[str, Any]) -> list[Role]:
     if "roles" not in table(document, "the file", ("roles",)):
         raise ValueError("it defines no roles: add a table [roles.NAME], or write roles = {} to grant nothing")
     return [_role(name, values) for name, values in table(document["roles"], "roles").items()]

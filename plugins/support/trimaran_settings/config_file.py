@@ -21,7 +21,7 @@ from trimaran_settings.members import member_settings, substituted
 from trimaran_settings.model import SETTINGS
 from trimaran_settings.plugin_options import OPTION_KINDS, checked_tables, overlaid
 from trimaran_settings.syntax import DURATION, RETENTION, TEXT, URLS, Syntax, suggestion
-from trimaran_support.text import NotTextError, text_of
+from trimaran_support.text import NotTextError, invisible_note, text_of
 
 #: Options are under [plugins.KIND.NAME]. Earlier releases had [KIND.NAME], which is still read.
 PLUGIN_TABLES = OPTION_KINDS
@@ -60,6 +60,10 @@ class ConfigFile:
     unsupported: dict[str, int] = field(default_factory=dict)
     #: Whether the values are those of one member of a [members] table.
     is_members: bool = False
+    #: Appended to errors: see `invisible_note`.
+    note: str = ""
+    #: A warning for each repeated YAML key, by line.
+    repeated: dict[int, str] = field(default_factory=dict)
 
     def place(self, setting: str) -> str:
         line = self.lines.get(setting) or self.unsupported.get(setting)
@@ -79,11 +83,13 @@ class ConfigFile:
                 hint = suggestion(key, ["members", "plugins", *(setting.key for setting in SETTINGS.values())])
                 if key in UNSUPPORTED:
                     hint = " trimaran does not support this etcd setting."
-                raise ConfigFileError(f'{self.place(key)}: unknown setting "{key}"{"." if hint else ""}{hint}')
+                raise ConfigFileError(
+                    f'{self.place(key)}: unknown setting "{key}"{"." if hint else ""}{hint}{self.note}'
+                )
             try:
                 parsed[name] = self._parsed(SETTINGS[name].syntax, value)
             except ValueError as error:
-                raise ConfigFileError(f"Invalid value for {self.place(key)} (--{key}): {error}") from error
+                raise ConfigFileError(f"Invalid value for {self.place(key)} (--{key}): {error}{self.note}") from error
         return parsed
 
     def is_nanoseconds(self, syntax: Syntax, value: Any) -> bool:
@@ -120,11 +126,11 @@ def read_config_file(path: Path, name: str | None = None, *, needs_member: bool 
     try:
         return _from_toml(path, text, name, needs_member)
     except ConfigError as error:
-        raise ConfigFileError(f"{path}: {error}") from error
+        raise ConfigFileError(f"{path}: {error}{invisible_note(text)}") from error
     except tomllib.TOMLDecodeError as error:
         if path.suffix != ".toml" and ":" in text and not _starts_like_toml(text):
             return _from_yaml(path, text)
-        raise ConfigFileError(f"{path} is not valid TOML: {error}") from error
+        raise ConfigFileError(f"{path} is not valid TOML: {error}{invisible_note(text)}") from error
 
 
 def _starts_like_toml(text: str) -> bool:
@@ -151,7 +157,7 @@ def _from_toml(path: Path, text: str, name: str | None, needs_member: bool) -> C
         if isinstance(settings.get(kind), dict):
             plugins = overlaid({kind: settings.pop(kind)}, plugins)
     settings = overlaid({"plugins": plugins}, {key.replace("_", "-"): value for key, value in settings.items()})
-    found = ConfigFile(path, lines=dict(_toml_lines(text)))
+    found = ConfigFile(path, lines=dict(_toml_lines(text)), note=invisible_note(text))
     members = settings.pop("members", None)
     if members is not None and (needs_member or name or "name" in settings):
         own = member_settings(settings, members, name)
@@ -208,12 +214,15 @@ def _from_yaml(path: Path, text: str) -> ConfigFile:
         # libyaml accepts tabs between tokens, as etcd does; the pure Python parser does not.
         root = yaml.compose(_without_tabs(text), getattr(yaml, "CSafeLoader", yaml.SafeLoader))
     except yaml.YAMLError as error:
-        raise ConfigFileError(f"{path} is not valid YAML: {error}") from error
-    found = ConfigFile(path, is_etcds=True)
+        line = mark.line + 1 if (mark := getattr(error, "problem_mark", None)) else 0
+        raise ConfigFileError(f"{path} is not valid YAML: {error}{invisible_note(text, line)}") from error
+    found = ConfigFile(path, is_etcds=True, note=invisible_note(text))
     if root is None:
         return found
     if not isinstance(root, yaml.MappingNode):
-        raise ConfigFileError(f"{path}:{root.start_mark.line + 1} must be a mapping of settings, as in etcd's files")
+        raise ConfigFileError(
+            f"{path}:{root.start_mark.line + 1} must be a mapping of settings, as in etcd's files{found.note}"
+        )
     try:
         _take_all(found, root, yaml)
     except yaml.YAMLError as error:
@@ -228,30 +237,32 @@ def _without_tabs(text: str) -> str:
 
 def _take_all(found: ConfigFile, root: Any, yaml: Any) -> None:
     constructor, aliased = yaml.SafeLoader(""), _aliased(root)
-    for key, node in _pairs(found.path, root):
+    for key, node in _pairs(found, root):
         if key.value in SECURITY_BLOCKS and isinstance(node, yaml.MappingNode):
-            for inner, value in _pairs(found.path, node):
+            for inner, value in _pairs(found, node):
                 name = SECURITY_KEYS[key.value].get(inner.value, SECURITY_BLOCKS[key.value] + inner.value)
                 _take(found, name, constructor.construct_object(value, deep=True), inner.start_mark.line + 1)
         elif key.value not in SECURITY_BLOCKS and not _holds_anchor(key.value, node, aliased):
             _take(found, key.value, constructor.construct_object(node, deep=True), key.start_mark.line + 1)
 
 
-def _pairs(path: Path, mapping: Any, within: tuple[Any, ...] = ()) -> list[tuple[Any, Any]]:
+def _pairs(found: ConfigFile, mapping: Any, within: tuple[Any, ...] = ()) -> list[tuple[Any, Any]]:
     """With merge keys (`<<: *name`) resolved: the mapping's own keys win, then those of earlier mappings in a list."""
     own: list[tuple[Any, Any]] = []
     merged: dict[str, tuple[Any, Any]] = {}
     for key, node in mapping.value:
-        place = f"{path}:{key.start_mark.line + 1}"
+        place = f"{found.path}:{key.start_mark.line + 1}"
         if key.id != "scalar":
             raise ConfigFileError(f"{place}: expected the name of a setting")
         if key.tag != "tag:yaml.org,2002:merge":
+            if lines := [each.start_mark.line + 1 for each, _ in own if each.value.lower() == key.value.lower()]:
+                found.repeated[lines[-1]] = f"{place}: {key.value} is also set on line {lines[-1]}: remove one of them"
             own.append((key, node))
             continue
         for source in reversed(node.value) if node.id == "sequence" else [node]:
             if source.id != "mapping" or source in within:
                 raise ConfigFileError(f"{place}: << must name another mapping, or a list of them")
-            merged |= {pair[0].value: pair for pair in _pairs(path, source, (*within, mapping))}
+            merged |= {pair[0].value: pair for pair in _pairs(found, source, (*within, mapping))}
     for key, _ in own:
         merged.pop(key.value, None)
     return [*merged.values(), *own]

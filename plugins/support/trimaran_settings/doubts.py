@@ -27,6 +27,7 @@ def doubts(
     """`values` are the parsed settings, and `keywords` those that a program has passed, as it passed them."""
     if file is not None and (misplaced := file.misplaced(values.get("data_dir"))):
         yield misplaced
+    yield from file.repeated.values() if file else ()
     for name, setting in SETTINGS.items():
         if setting.syntax in (DURATION, LONG_DURATION):
             if _lacks_unit(keywords.get(name)):

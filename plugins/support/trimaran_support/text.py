@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import codecs
+import unicodedata
 
 
 class NotTextError(ValueError):
@@ -39,3 +40,14 @@ def text_of(content: bytes) -> str:
         line = text.count("\n", 0, text.index("\0")) + 1
         raise NotTextError(line, "contains NUL bytes, like UTF-16 without a byte-order mark")
     return text
+
+
+def invisible_note(text: str, tab_line: int = 0) -> str:
+    """Text to append to an error: the first invisible characters outside comments. Tabs count only on `tab_line`."""
+    notes = []
+    for number, line in enumerate(text.split("\n"), 1):
+        for each in dict.fromkeys(line.partition("#")[0].removesuffix("\r")):
+            if not each.isprintable() and (each != "\t" or number == tab_line):
+                name = "tab" if each == "\t" else unicodedata.name(each, "unnamed").lower()
+                notes.append(f"line {number} has an invisible character: {name} (U+{ord(each):04X})")
+    return f" ({'; '.join(notes[:3])}; use plain spaces)" if notes else ""

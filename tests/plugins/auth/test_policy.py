@@ -182,6 +182,8 @@ def test_files_from_windows_are_read(encoding):
     [
         (b"# nothing\n", "defines no roles"),
         (b"[roles.a", "invalid TOML"),
+        ("[roles.a]\nadmin =\xa0true".encode(), "line 2 has an invisible character: no-break space"),
+        ('[roles.a]\n"admin\u200b" = true'.encode(), "zero width space"),
         (b"\n# caf\xe9", "line 2 is not UTF-8"),
         (b"[role.a]", 'unknown key "role" in the file: did you mean "roles"?'),
         (b"[[roles]]", "roles must be a table"),

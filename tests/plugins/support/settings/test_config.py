@@ -14,6 +14,7 @@ from trimaran.runtime.base.config import NodeConfig
 from trimaran_cli import main
 from trimaran_cli.settings import SettingOption
 from trimaran_settings.etcd_settings import ALIASES, SECURITY_BLOCKS, SECURITY_KEYS, UNSUPPORTED
+from trimaran_settings.keywords import resolve
 
 serve_module = importlib.import_module("trimaran_cli.serve")
 SETTINGS = {param.setting for param in serve_module.serve.params if isinstance(param, SettingOption)}
@@ -314,6 +315,35 @@ def test_unreadable_config_file_is_rejected(tmp_path: Path) -> None:
         ("[storage]\nsqlite = 1\n", "t.toml", "storage.sqlite must be a table"),
     ):
         assert told in said(serve("--config-file", str(file(tmp_path, text, name))))
+
+
+@pytest.mark.parametrize(
+    ("name", "text", "character"),
+    [
+        ("t.toml", '\tname = "a"\ndata-dir\xa0= "d"', "no-break space (U+00A0)"),
+        ("t.toml", '# a\xa0comment\nsnapshot-count = "5\u200b"', "zero width space"),
+        ("e.yml", "client-transport-security:\n\tauto-tls: true", "tab"),
+        ("e.yml", "client-transport-security:\n\xa0\xa0auto-tls: true", "no-break space"),
+        ("e.yml", "\nname:\xa0a\ndata-dir: d", "no-break space"),
+        ("e.yml", "\nname:\u202fa", "narrow no-break space"),
+    ],
+)
+@pytest.mark.usefixtures("served")
+def test_errors_name_invisible_characters(tmp_path: Path, name: str, text: str, character: str) -> None:
+    output = said(serve("--config-file", str(file(tmp_path, text, name))))
+    assert f"line 2 has an invisible character: {character}" in output
+    assert "line 1 has" not in output
+
+
+def test_repeated_yaml_key_gets_a_warning_unless_it_overrides_a_merge(tmp_path: Path) -> None:
+    text = "name: a\nname: b\npeer-transport-security:\n  auto-tls: true\n  auto-tls: false\n"
+    path = file(tmp_path, text + "<<: {snapshot-count: 5}\nsnapshot-count: 6\n", "e.yml")
+    config, *_, warnings = resolve({"config_file": path})
+    assert config.name == "b"
+    assert warnings == (
+        f"{path}:2: name is also set on line 1: remove one of them",
+        f"{path}:5: auto-tls is also set on line 4: remove one of them",
+    )
 
 
 def test_misspelled_and_unsupported_variables_are_reported(served: list[NodeConfig]) -> None:
