@@ -1,6 +1,7 @@
 """The files of `trimaran export` and `trimaran import`."""
 
 import json
+import tracemalloc
 from io import BytesIO
 
 import pytest
@@ -8,6 +9,7 @@ import pytest
 from trimaran_cli.ctl import json_reader
 from trimaran_cli.ctl.export_format import TAIL, entry, head, read_keys
 from trimaran_cli.ctl.json_reader import JsonReader
+from trimaran_client.undo import spool
 from trimaran_client.values import KeyValue
 
 KVS = [
@@ -54,8 +56,8 @@ def test_every_truncation_is_rejected():
         (FILE.replace(b"empty", b"\\ud800"), "not valid Unicode"),
         (FILE.replace(b"empty", b"\xe9"), "save the file as UTF-8"),
         (FILE.replace(b"/w==", b"/w!=="), "not valid base64"),
-        (b'{"kvs": [{"key": "name"}]}', "must begin with"),
-        (b'{"kvs": [{"key": "name"}], "format": "trimaran-export/1"}', "must come before"),
+        (b'{"kvs": [{"key": "name"}]}', "must have"),
+        (b'{"header": {}, "kvs": [{"key": "name"}], "format": "trimaran-export/1"}', "must come before"),
         (b'{"header": {}, "kvs": [], "more": true}', "only some"),
         (b'{"header": {}, "kvs": [{"key": "YQ=="}]}', "no values"),
         (b'{"header": {}, "count": 3}', "is missing"),
@@ -75,3 +77,22 @@ def test_the_consoles_export_is_streamed_even_without_line_breaks():
     with pytest.raises(ValueError, match="invalid JSON"):
         next(keys)
     assert source.tell() == json_reader.CHUNK_BYTES
+
+
+def test_format_or_header_may_come_last():
+    assert read(json.dumps(dict(reversed(json.loads(FILE).items()))).encode()) == KVS
+    assert read(b'{"kvs": [{"key": "YQ==", "value": "Yg=="}], "header": {}}') == [KeyValue(b"a", b"b")]
+
+
+def test_format_that_comes_last_keeps_memory_bounded_and_line_numbers_exact(monkeypatch):
+    monkeypatch.setattr(spool, "MEMORY_BYTES", 1)
+    kvs = b'{"key": "a", "value": "%b"},\n' % (b"x" * 10_000) * 1000
+    reader = JsonReader(BytesIO(b'{"kvs": [' + kvs + b'{"key": "b"}\n],\n"format": "trimaran-export/1"}'))
+    tracemalloc.start()
+    try:
+        with pytest.raises(ValueError, match="exactly one"):
+            all(read_keys(reader))
+        assert tracemalloc.get_traced_memory()[1] < len(kvs) / 2
+    finally:
+        tracemalloc.stop()
+    assert reader.line == 1001

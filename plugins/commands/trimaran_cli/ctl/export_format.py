@@ -11,10 +11,11 @@ import base64
 import json
 import re
 from collections.abc import Iterator, Mapping
-from contextlib import suppress
+from contextlib import closing, suppress
 from typing import Any, Final
 
-from trimaran_cli.ctl.json_reader import JsonReader
+from trimaran_cli.ctl.json_reader import CHUNK_BYTES, JsonReader
+from trimaran_client.undo.spool import Spool
 from trimaran_client.values import KeyValue
 
 FORMAT: Final = "trimaran-export/1"
@@ -54,29 +55,53 @@ def read_keys(reader: JsonReader) -> Iterator[KeyValue]:
     """Raises ValueError, possibly after the last key: the file is valid only if the iterator ends."""
     top: dict[str, Any] = {}
     has_keys = has_values = False
+    with closing(Spool[tuple[int, object]]()) as early:
+        for fields in _entries(reader, top, early):
+            yield (kv := _key_value(fields, is_range="format" not in top))
+            has_keys, has_values = True, has_values or bool(kv.value)
+    if has_keys and not has_values and "format" not in top:
+        raise ValueError("the response has no values, as with --keys-only: if they are empty, use `trimaran export`")
+
+
+def _entries(reader: JsonReader, top: dict[str, Any], early: Spool[tuple[int, object]]) -> Iterator[object]:
+    """Yields the items of "kvs", and fills `top`. Items wait in `early` if their encoding is not known yet."""
     for _ in reader.items("{", "}"):
         name = reader.value()
         if not isinstance(name, str) or name not in _TOP_FIELDS or name in top:
             raise ValueError(f"unknown or repeated field {name!r:.60}")
         reader.expect(":")
         top[name] = None if name == "kvs" else reader.value()
-        if name == "kvs":
+        if name == "kvs" and top.keys().isdisjoint(("format", "header")):
+            _set_aside(reader, early)
+        elif name == "kvs":
             for _ in reader.items("[", "]"):
-                yield (kv := _key_value(reader.value(), is_range="format" not in top))
-                has_keys, has_values = True, has_values or bool(kv.value)
+                yield reader.value()
         elif name == "format" and top[name] != FORMAT:
             raise ValueError(f"unknown format {top[name]!r:.60}: this version reads {FORMAT}")
-        elif name == "format" and "kvs" in top:
-            raise ValueError('"format" must come before "kvs"')
+        elif name == "format" and "kvs" in top and "header" in top:
+            raise ValueError('"format" must come before "kvs" in a file with a "header"')
     reader.expect_end()
     _check_complete(top)
-    if has_keys and not has_values and "format" not in top:
-        raise ValueError("the response has no values, as with --keys-only: if they are empty, use `trimaran export`")
+    for page in early.pages():
+        for line, fields in page:
+            reader.line = line  # for the caller's error message
+            yield fields
+
+
+def _set_aside(reader: JsonReader, early: Spool[tuple[int, object]]) -> None:
+    page, size = [], 0
+    for _ in reader.items("[", "]"):
+        fields = reader.value()
+        page.append((reader.line, fields))
+        if (size := size + len(str(fields))) >= CHUNK_BYTES:
+            early.append(page)
+            page, size = [], 0
+    early.append(page)
 
 
 def _check_complete(top: Mapping[str, Any]) -> None:
     if "format" not in top and "header" not in top:
-        raise ValueError(f'the file must begin with "format": "{FORMAT}", or have the "header" of a Range response')
+        raise ValueError(f'the file must have "format": "{FORMAT}", or the "header" of a Range response')
     if top.get("more"):
         raise ValueError('the response has only some of the keys ("more" is true): read them without a limit')
     if "kvs" not in top and ("format" in top or top.get("count", 0) not in (0, "0")):
