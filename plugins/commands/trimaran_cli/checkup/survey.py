@@ -37,6 +37,7 @@ from trimaran_diagnostics.checkup.facts import (
     Member,
     Reading,
 )
+from trimaran_diagnostics.checkup.remedies import renew_or
 
 T = TypeVar("T")
 
@@ -307,7 +308,7 @@ def _entry(given: Sequence[Visit]) -> Visit:
     if not responding:
         reasons = "; ".join(f"{each.url}: {each.status_error}" for each in given)
         step = "check --endpoints and the TLS flags, and read the logs: a starting member waits for a leader"
-        raise Failed(escaped(f"no endpoint responds: {reasons}"), EXIT_BAD_CONNECTION, step)
+        raise Failed(escaped(f"no endpoint responds: {reasons}"), EXIT_BAD_CONNECTION, renew_or(step, reasons))
     return max(responding, key=lambda each: (not each.status_error, bool(each.reading and each.reading.has_leader)))
 
 

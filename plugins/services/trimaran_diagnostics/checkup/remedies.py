@@ -5,12 +5,18 @@ Invariant: no name from a server is put into a command, because people paste the
 
 from __future__ import annotations
 
+import re
 from typing import Final
 
 
 def by_origin(composed: str, by_hand: str) -> str:
     """A member does not know how its files were made."""
     return f"`trimaran cluster {composed}` (without a directory from cluster init: {by_hand})"
+
+
+def renew_or(step: str, error: str) -> str:
+    """The next step after a failed connection: renewal if `error` reports an expired certificate, otherwise `step`."""
+    return f"run {RENEW}" if re.search(r"(?i)certificate[ _](has )?expired", error) else step
 
 
 START: Final = by_origin("run MEMBER_FOLDER", "`trimaran serve --config-file FILE`, or its service")

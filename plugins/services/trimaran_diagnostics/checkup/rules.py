@@ -30,6 +30,7 @@ from trimaran_diagnostics.checkup.remedies import (
     RESTORE,
     START,
     by_origin,
+    renew_or,
 )
 from trimaran_support.sizes import size
 
@@ -172,6 +173,7 @@ def _down(facts: Facts) -> Iterator[Finding]:
                 step = (
                     f"read its log, and start it with {START}; a member that has stopped leaves the list within seconds"
                 )
+            step = renew_or(step, each.error)
             yield Finding(Severity.WARNING, f"member {each.name} is down or unreachable", each.error, step)
         else:
             remove = by_origin("remove-member DIR NAME", f"`trimaran member remove {each.id:x}`")

@@ -442,3 +442,19 @@ def test_member_that_cannot_describe_itself_is_not_down(tmp_path: Path) -> None:
         result = run(url, "--skip", "behind")
     assert result.exit_code == 0, result.output
     assert "member old, which is connected to the others" in result.output
+
+
+@pytest.mark.parametrize("days_left", [(-2, 9), (9, -2)], ids=["member", "user"])
+def test_expired_certificate_that_prevents_connecting_names_cluster_renew(days_left, tmp_path: Path) -> None:
+    authority, ca = trustme.CA(), str(tmp_path / "ca.pem")
+    authority.cert_pem.write_to_path(ca)
+    own, user = (issue(authority, tmp_path / f"{days}.pem", days) for days in days_left)
+    context = ssl.create_default_context()
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    context.load_cert_chain(tmp_path / "9.pem")
+    url = f"https://127.0.0.1:{servers.free_port()}"
+    command = [sys.executable, "-m", "trimaran", "serve", "--listen-client-urls", url, "--advertise-client-urls", url]
+    command += ["--listen-peer-urls", f"http://127.0.0.1:{servers.free_port()}"]
+    command += ["--cert-file", own, "--key-file", own, "--trusted-ca-file", ca]
+    with servers.running(servers.Server("trimaran", command, url, tmp_path, context)):
+        assert "trimaran cluster renew" in run(url, "--cacert", ca, "--cert", user, "--key", user).stderr

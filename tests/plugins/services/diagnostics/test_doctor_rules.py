@@ -223,3 +223,8 @@ def test_members_describe_every_metric_of_their_own_that_doctor_reads():
     read = set(re.findall(r'"(trimaran_[a-z_]+)"', inspect.getsource(readings)))
     assert "trimaran_repairs_total" in read
     assert {name.removesuffix("_count").removesuffix("_bucket") for name in read} <= description._METRICS
+
+
+def test_member_that_is_unreachable_with_an_expired_certificate_needs_renewal() -> None:
+    [(_, finding)] = examine(replace(cluster(), absent=[Absent(4, "m4", "certificate has expired")]))
+    assert "cluster renew" in str(finding)
