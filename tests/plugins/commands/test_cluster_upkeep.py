@@ -5,6 +5,7 @@ import re
 import shutil
 import socket
 import subprocess
+import sys
 import tomllib
 from unittest.mock import Mock
 
@@ -24,6 +25,7 @@ from tests.plugins.commands.composed import (
 )
 from tests.plugins.commands.composed import prod as prod
 from tests.plugins.commands.ports import free_ports
+from trimaran.disk.datadir import open_data_dir
 from trimaran.hooks.loader import Plugins
 from trimaran.hooks.transport import TransportError, TransportPlugin
 from trimaran.runtime.storage.identity import read_identity
@@ -129,6 +131,35 @@ def test_printed_steps_for_other_machines_can_be_skipped_or_repeated(prod):
         assert run(lines[0].rpartition("&&")[2]) == 0
     assert [os.listdir(each) for each in remote.glob("*/data.old.*")] == [["only-copy"]] * 2
     assert not list(prod.glob("hosts/*/data"))
+
+
+@pytest.mark.parametrize("is_remote", [False, True])
+def test_restore_replaces_a_wal_dir_in_the_folder_and_keeps_the_old_log(prod, is_remote):
+    back_up(prod.parent)
+    file = prod / "hosts/m1/member.toml"
+    file.write_text('wal-dir = "{config_dir}/wal"\n' + file.read_text())
+    folder = shutil.copytree(file.parent, prod.parent / "m1") if is_remote else file.parent.rename(prod / "m1")
+    for name in ("first", "second"):
+        cli("cluster", "restore", prod)
+        for parcel in prod.glob("restored/m1/*"):
+            copy = shutil.copytree(parcel, folder / parcel.name, dirs_exist_ok=True)  # follows links, as scp does
+            for step in ("prepare", "switch"):
+                subprocess.run(["sh", copy / "steps.sh", step], check=True)
+        with open_data_dir(folder / "data") as data:
+            assert os.listdir(data.log_dir(folder / "wal")) == ["log"]
+        (folder / "wal" / name).touch()
+    assert sorted(os.listdir(folder / "data.old.1/log-dir")) == ["first", "log"]
+
+
+@pytest.mark.parametrize("busy", ["directory", "port"])
+def test_run_suggests_no_restore_if_something_is_only_in_use(prod, busy):
+    member = Deployment(prod).members[0]
+    open_data_dir(member.data_dir).close()
+    command = [sys.executable, "-m", "trimaran", "cluster", "run", member.folder]
+    with socket.create_server((member.host, member.ports[1])) if busy == "port" else open_data_dir(member.data_dir):
+        output = subprocess.run(command, capture_output=True, text=True, check=False, timeout=60).stderr
+    assert "in use" in output
+    assert not re.search("cluster restore|replace-member|salvage", output)
 
 
 def test_restore_after_an_interrupted_change_of_members_makes_one_cluster(prod):

@@ -11,6 +11,7 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Final
 
+from trimaran.disk.datadir import LOG_LINK
 from trimaran.disk.listing import is_system_file
 from trimaran_cli.deployment.changes import scp_target, write_all
 from trimaran_cli.deployment.directory import read_text, shell_word
@@ -46,11 +47,14 @@ case $1 in
   switch)
     [ -e prepared ] || fail "first run the step 'prepare' for every member"
     if [ -d ready ]; then
+      [ ! -e "$wal" ] || {{ mkdir -p "$data"; mv "$wal" "$data/wal"; }}
+      [ -z "$wal" ] || [ ! -L "$data/{LOG_LINK}" ] || ln -sfn wal "$data/{LOG_LINK}"
       number=1
       while [ -e "$data.old.$number" ]; do number=$((number + 1)); done
       [ ! -e "$data" ] || mv "$data" "$data.old.$number"
       mv ready "$data"
     fi
+    [ -z "$wal" ] || {{ [ ! -e "$data/wal" ] || mv "$data/wal" "$wal"; ln -sfn "$wal" "$data/{LOG_LINK}"; }}
     put_in_place ready.toml
     touch switched ;;
   *) fail "the steps are 'prepare' and 'switch'" ;;
@@ -75,7 +79,10 @@ def write_steps(member: MemberFolder, parcel: Path) -> None:
         for path in sorted(parcel.rglob("*"))
         if path.is_file() and not is_system_file(path.name)
     )
-    script = f"data=../{shlex.quote(member.data_dir.name)}\nis_complete() {{\n{sizes}\n}} 2>/dev/null\n{_STEPS}"
+    wal = f"../{shlex.quote(member.config.wal_dir.name)}" if member.config.wal_dir else ""
+    script = (
+        f"wal={wal}\ndata=../{shlex.quote(member.data_dir.name)}\nis_complete() {{\n{sizes}\n}} 2>/dev/null\n{_STEPS}"
+    )
     write_all({parcel / "steps.sh": f"{{\n{script}}}\n"})  # in braces, a truncated script does not run
 
 

@@ -27,11 +27,11 @@ _ELSEWHERE: Final = ", in the directory that `cluster init` created"
 _INVALID: Final = (OSError, ValueError, StartupError, click.ClickException)
 
 
-def after_failed_start(folder: Path) -> Iterator[str]:
+def after_failed_start(folder: Path, failure: str) -> Iterator[str]:
     yield f"Fix the cause, and restart it with: trimaran cluster run {shell_word(folder)}"
     with suppress(*_INVALID):
         member = MemberFolder(folder)
-        if member.marks:
+        if member.marks or re.search("is in use by|cannot listen", failure):  # these do not indicate damage
             return
         loader_for(member.loaded_config)  # raises if a plugin's file is the cause
         directory, where = _directory_of(member)

@@ -21,7 +21,8 @@ from typing import Any, Final
 import click
 import trio
 
-from trimaran.disk.datadir import is_used, read_format
+from trimaran.disk.datadir import LOG_LINK, is_used, read_format
+from trimaran.disk.fsync import fsync_dir
 from trimaran.hooks.option_fields import reference_in
 from trimaran.hooks.order import SharedLogError
 from trimaran.node import NodeConfig
@@ -216,18 +217,27 @@ class _Restore:
 
     def plan_directories(self, changes: Changes) -> None:
         for each in self.members:
-            if each.data_dir.resolve().parent != each.folder or each.data_dir.is_mount() or each.config.wal_dir:
-                raise click.ClickException(
-                    f"{each.name} has data outside its folder: restore each member with `trimaran snapshot restore`"
-                )
+            for path in filter(None, (each.data_dir, each.path("wal_dir"))):
+                if path.resolve().parent != each.folder or path.is_mount():
+                    raise click.ClickException(
+                        f"{path} is a mount point, or is not directly in the folder of {each.name}: "
+                        "restore each member with `trimaran snapshot restore`"
+                    )
             changes.step(f"restore {self.source} for {each.name}", partial(self._stage, each))
         changes.step("keep the members from starting", self._mark)
         for each in self.members:
             data = parcel_of(each, self.token[:8]) / "data" if each.is_remote else each.data_dir
             staged, old = each.folder / _STAGING / "data", unused_name(Path(f"{data}.old"))
-            if data.exists():
+            wal = None if each.is_remote else each.path("wal_dir")
+            if wal and (wal.exists() or (data / LOG_LINK).is_symlink()):
+                changes.step(
+                    f"keep {changes.shown(wal)} with the old data", partial(_move_log, data, wal, data / "wal")
+                )
+            if data.exists() or (wal and wal.exists()):
                 changes.step(f"move {changes.shown(data)} to {changes.shown(old)}", partial(move, data, old))
             changes.step(f"put the restored data in {changes.shown(data)}", partial(move, staged, data))
+            if wal:
+                changes.step(f"put its log in {changes.shown(wal)}", partial(_move_log, data, data / "wal", wal))
         changes.step(
             "let them start, with a new initial-cluster-token",
             partial(self._unmark, {"initial-cluster-token": self.token}),
@@ -270,7 +280,10 @@ class _Restore:
             member.loaded_config, data_dir=staging / "data", initial_cluster=listed, initial_cluster_token=self.token
         )
         with chdir(member.folder):
-            self._restore(member, config)
+            self._restore(member, replace(config, wal_dir=config.wal_dir and staging / "wal"))
+        if config.wal_dir:  # keep the log among the data until the switch, without its link, which scp would follow
+            (config.data_dir / LOG_LINK).unlink()
+            move(staging / "wal", config.data_dir / "wal")
         if member.transport and member.transport.keys:  # its key may be among the data, which may have been moved
             for key in sorted(member.folder.glob(f"{member.data_dir.name}*/{member.transport.keys.file_name}"))[:1]:
                 write_all({staging / "data" / key.name: read_text(key)})
@@ -309,6 +322,16 @@ class _Restore:
                 f"write the steps for {each.host} to {changes.shown(parcel)}", partial(write_steps, each, parcel)
             )
         changes.notes.extend(instructions(remote, self.token[:8]) if remote else ())
+
+
+def _move_log(data: Path, source: Path, target: Path) -> None:
+    """Moves a wal-dir, and points the link in `data` to it. Even if it is lost: old data must not use the new log."""
+    if source.exists():
+        move(source, target)
+    if (link := data / LOG_LINK).is_symlink() or source.parent == data:  # old data may have had no wal-dir
+        link.unlink(missing_ok=True)
+        link.symlink_to(os.path.relpath(target, data))
+        fsync_dir(data)
 
 
 def _update(table: Any, values: dict[str, Any]) -> None:

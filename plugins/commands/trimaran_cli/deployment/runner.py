@@ -138,7 +138,7 @@ class Runner:
     def _failed_to_start(self, folder: Path, failure: str) -> None:
         if self._is_first_start or folder not in self._starting:
             raise click.ClickException(failure)
-        click.echo("\n".join([failure, *after_failed_start(folder)]), err=True)
+        click.echo("\n".join([failure, *after_failed_start(folder, failure)]), err=True)
         self._failures[folder] = failure
         self._started(folder)
 
