@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import shutil
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
+from types import SimpleNamespace
 
 import anyio
 import pytest
@@ -16,8 +17,10 @@ from trimaran.api import messages as pb
 from trimaran.client import TEXT, Permission
 from trimaran_client import wire
 from trimaran_client.remote.channel import Channel
+from trimaran_client.remote.cluster_check import ClusterCheck
 from trimaran_client.remote.continuity import Continuity
 from trimaran_client.remote.watches import Watches
+from trimaran_client.tasks import Tasks
 
 OLD_REVISION = 20
 #: Whether the cluster ID changes, and the revision of the new store.
@@ -303,6 +306,31 @@ async def test_watch_returns_to_its_own_cluster(two_clusters):
         assert client.backend.generation == 0
         with pytest.raises(errors.MixedClusters):
             await client.get("k")
+
+
+@pytest.mark.parametrize(
+    ("rounds", "is_blocked"),
+    [
+        pytest.param([{"a": 1, "b": 2}, {"a": 3, "b": 2}, {"a": 0, "b": 2}], True, id="restored, then down"),
+        pytest.param([{"a": 1, "b": 2, "c": 3}, {"b": 2, "c": 0}], False, id="removed from the endpoints"),
+    ],
+)
+@pytest.mark.anyio
+async def test_check_follows_the_endpoints_of_the_clients_own_cluster(rounds, is_blocked):
+    """Each round has the cluster ID of each endpoint, or 0 if it is down."""
+
+    async def ask(channel):
+        return channel.connected
+
+    balancer = SimpleNamespace(
+        find=lambda url: SimpleNamespace(channel=SimpleNamespace(connected=balancer.endpoints[url]))
+    )
+    async with Tasks() as tasks:
+        (check := ClusterCheck(balancer, tasks, ask)).own_id = lambda: 1
+        for balancer.endpoints in rounds:
+            with suppress(errors.MixedClusters):
+                await check.run()
+    assert check.is_due == is_blocked
 
 
 async def reach(client, *members):

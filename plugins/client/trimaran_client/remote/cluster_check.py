@@ -37,6 +37,8 @@ class ClusterCheck:
         self._ask = ask
         self._status_id = 0
         self._ids: dict[str, int] = {}
+        #: While the endpoints differ: those of the client's own cluster, even after a restore has changed its ID.
+        self._own_urls: set[str] = set()
         self._is_own_down = False
         #: Set when the running probe ends. Concurrent calls share it.
         self._probed: anyio.Event | None = None
@@ -79,7 +81,8 @@ class ClusterCheck:
                         asking.start_soon(ask, url, sub.channel)
                 await asking.wait()
             earlier, own_id = self._difference(), self.own_id()
-            own_urls = {url for url, each in self._ids.items() if earlier and each == own_id != 0}
+            known = self._own_urls | {url for url, each in self._ids.items() if each == own_id != 0}
+            own_urls = self._own_urls = known.intersection(self._balancer.endpoints if earlier else ())
             self._is_own_down = bool(own_urls) and own_urls.isdisjoint(ids) and own_id not in ids.values()
             self._ids = self._ids | ids if self._is_own_down else ids
             text = self._difference()
