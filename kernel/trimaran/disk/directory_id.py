@@ -36,7 +36,10 @@ class DamagedId:
 
 
 def new_directory_id(digits: str = "") -> str:
-    """Not from the runtime's System, because directories are also created outside a trio run."""
+    """Draw an ID, with its checksum.
+
+    It does not use the runtime's System, because directories are also created outside a trio run.
+    """
     digits = digits[:_RANDOM_DIGITS] or os.urandom(_RANDOM_DIGITS // 2).hex()
     return f"{digits}{zlib.crc32(digits.encode()):08x}"
 

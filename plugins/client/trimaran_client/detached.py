@@ -85,7 +85,7 @@ def check_not_abandoned() -> None:
 
 @contextmanager
 def cleaning_up() -> Iterator[None]:
-    """In a detached task: the requests of this block are sent even if the caller has left, or its deadline has passed."""
+    """Let a detached task send this block's requests even if its caller has left, or its deadline has passed."""
     token = DETACHMENT.set(Detachment())
     try:
         with ending_at(inf):

@@ -35,7 +35,7 @@ class LockFile:
         return self._descriptor
 
     def try_lock(self, kind: int | None = None) -> bool:
-        """By default, the lock is exclusive."""
+        """Take the lock if it is free. By default, it is exclusive."""
         try:
             fcntl.flock(self._descriptor, (kind or fcntl.LOCK_EX) | fcntl.LOCK_NB)
         except BlockingIOError:

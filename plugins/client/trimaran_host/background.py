@@ -196,7 +196,7 @@ class _Host:
                 self._until_stop.cancel()
 
     def watch(self) -> None:
-        """On its own thread, so that the process ends even if a plugin or the disk blocks the node. It never takes over."""
+        """Stop the host once it is no longer needed. This has its own thread, because a plugin or the disk may block the node."""
         pause_s = POLL_S
         while True:
             self._rotate_log()

@@ -67,7 +67,7 @@ class Counters:
         self._node.at_turn_end(self._close_unless_allowed)
 
     async def serve(self) -> None:
-        """Until cancelled. Raises OSError."""
+        """Serve the counters to clients until cancelled. Raises OSError."""
         if not self._host_lock.is_in_place():  # the path may now belong to another store
             return
         self._path.unlink(missing_ok=True)

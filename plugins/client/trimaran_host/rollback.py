@@ -61,7 +61,10 @@ async def wait_for_rollback(run: RunDirectory, node: trimaran.node.Node, own: Te
 
 
 async def _downgrade(node: trimaran.node.Node, request: DowngradeRequest) -> None:
-    """Without a client: importing it would slow every start, and by now the installed one may be the older release's."""
+    """Call the Downgrade RPC.
+
+    Importing a client would slow every start, and the installed one may be the older release's by now.
+    """
     call = LocalUnaryCall("/etcdserverpb.Maintenance/Downgrade")
     node.methods[call.path].start(call, request.SerializeToString())
     await call.response()

@@ -103,7 +103,7 @@ async def _attempt(node: Node, duty: Callable[[], Awaitable[None]]) -> bool:
 
 
 async def poll_until(condition: Callable[[], object], pause_s: float = IDLE_POLL_S) -> None:
-    """On a thread, because the disk may hang. It also pauses there: waking the loop costs more than a check."""
+    """Wait for the condition, on a thread because the disk may hang. Pausing in the loop would cost more than the checks."""
 
     def poll() -> None:
         while not condition():
@@ -163,7 +163,7 @@ class _MembersCall(LocalUnaryCall, Internal):
 
 
 async def _revoke(node: Node, lease_id: int) -> None:
-    """Without a client, which a server would have to import. A learner serves only its program's calls."""
+    """Revoke a dead client's lease, without importing the client package. A learner serves only its program's calls."""
     call = (LocalUnaryCall if node.status().is_learner else _MembersCall)("/etcdserverpb.Lease/LeaseRevoke")
     node.methods[call.path].start(call, pb.LeaseRevokeRequest(ID=lease_id).SerializeToString())
     try:

@@ -192,7 +192,7 @@ def certificates(activity: Activity) -> list[dict[str, Any]]:
 
 
 def _certificate_files(activity: Activity) -> Iterator[tuple[str, str]]:
-    """Only those that a listener uses."""
+    """Yield the flag and path of each certificate file that a listener uses."""
     config = activity.config
     if any(url.startswith(("https:", "unixs:")) for url in _client_urls(activity)):
         if config.auto_tls and not config.client_tls.cert_file:

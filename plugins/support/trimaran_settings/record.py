@@ -53,7 +53,10 @@ class Record(NamedTuple):
         return [name for name in self.settings.get(setting, "").split(",") if name]
 
     def with_protections(self, names: list[str]) -> Record:
-        """Without a required observer, commands must not change keys, just as without an admission check."""
+        """Note which of these protections the record lacks.
+
+        A missing required observer blocks writes, as a missing admission check does.
+        """
         missing = {setting for setting, plugin in map(selection_of, names) if plugin not in self.listed(setting)}
         missing = {"admission" if each == "observers" else each for each in missing} & protections.SETTINGS.keys()
         others = [each for each in self.incomplete if each not in protections.SETTINGS]
@@ -86,7 +89,10 @@ def selected_protections(config: NodeConfig) -> list[str]:
 
 
 def _is_public(table: str, options: PluginOptions, declared: DeclaredOptions) -> bool:
-    """Unless its field says otherwise, any URL may contain a token, and a wrapper's option that is not a file may be a key."""
+    """Whether a plugin's options may be recorded.
+
+    Unless its field says otherwise, any URL may contain a token, and a wrapper's option that is not a file may be a key.
+    """
     try:
         plain = json.loads(_encoded(options.get(table, {})))
     except (TypeError, ValueError):

@@ -131,5 +131,5 @@ def offset_after(data: bytes | bytearray, count: int) -> int:
 
 
 def fingerprint(entry: Entry) -> int:
-    """Never 0. A request has a random ID, so the entries of two histories differ even if their requests are the same."""
+    """Hash an entry, never to 0. A request has a random ID, so two stores' entries differ even if their requests are the same."""
     return crc32c.value(encode_entries([entry])) or 1

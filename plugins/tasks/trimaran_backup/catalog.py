@@ -118,7 +118,9 @@ class Catalog:
         for file in self._named:
             first = self._named[0]
             if file.timeline_id != first.timeline_id:
-                raise MixedHistoriesError(f"{self.folder} mixes two histories, in {first} and {file}: {advice}")
+                raise MixedHistoriesError(
+                    f"{self.folder} mixes the files of two stores, in {first} and {file}: {advice}"
+                )
             self.check_entry(file.end.index, file.end.fingerprint, file)
 
     def check_entry(self, index: int, fingerprint: int, file: ArchiveFile) -> None:
@@ -217,7 +219,7 @@ def only_catalog(destination: Destination, clock: Clock | None = None) -> Catalo
             f"\n  {each.folder}: {', '.join(map(str, each.ranges)) or 'no full snapshot'}" for each in found
         )
         raise ArchiveError(
-            f"{destination} has several histories, from different clusters or from before and after a restore. "
+            f"{destination} has several folders, from different clusters or from before and after a restore. "
             f"Pass one of them:{listed}"
         )
     return found[0]

@@ -53,7 +53,7 @@ class Changes:
         self._waiting.cancel()
 
     async def repeat(self) -> None:
-        """Until cancelled."""
+        """Upload the changes until cancelled."""
         run = self._run
         while True:
             try:
@@ -162,7 +162,7 @@ class Changes:
         return Position(folder, timeline.id, own.reached)
 
     async def _wait_for_changes(self, after: Point, wait_s: float) -> tuple[Report, bytes]:
-        """After `upload_now`, it returns immediately only if there is a new revision."""
+        """Wait for the next changes. `upload_now` ends the wait only if there is a new revision."""
         ends_at = trio.current_time() + wait_s
         while (now := trio.current_time()) < ends_at:
             try:
@@ -234,7 +234,10 @@ class Changes:
         return key_id
 
     def _contradicts_head(self, head: Point, tip: Point, entries: bytes) -> bool:
-        """After an idle time, only the head can show that a clock has gone backwards."""
+        """Whether these entries are dated before the head.
+
+        After an idle time, nothing else shows that a clock has gone backwards.
+        """
         if self._written is not None and self._written.end == head:
             return False
         seconds = [tip.second, *map(second_of, decode_entries(entries, head.index + 1))]

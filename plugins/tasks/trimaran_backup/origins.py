@@ -30,7 +30,7 @@ class Restore(NamedTuple):
 
 
 def restores(names: Iterable[str]) -> dict[int, Restore]:
-    """By cluster ID."""
+    """Parse the notes of restores among these names, by cluster ID."""
     matches = filter(None, map(_NAME.fullmatch, names))
     found = (Restore(int(each[1], 16), Origin(each[2], int(each[3])), int(each[4])) for each in matches)
     return {each.cluster_id: each for each in found}

@@ -271,7 +271,7 @@ class Ownership:
         return any(each.timeline_id not in root.folders and each not in earlier for each in self._newest_claims)
 
     def _refuse_unrelated(self) -> None:
-        """Only now has its log shown that no folder is its own. Its next start fails with the remedies."""
+        """Refuse writes, now that the store's log has shown that no folder is its own. Its next start fails with the remedies."""
         self._warn()
         if self.gate is not None:
             self.gate.refuse(
@@ -306,7 +306,10 @@ class Ownership:
             )
 
     def close(self, folder: Destination) -> None:
-        """After the last upload. The note counts only while the head stays as it is now."""
+        """Note in the archive that the owner has closed.
+
+        Call this after the last upload: the note counts only while the head is unchanged.
+        """
         with self._lock:
             root, head = self.look(), read_head(folder)
             if head and (claim := root.claim_of(self.tenure.timeline_id)) and claim.number == root.last_number:

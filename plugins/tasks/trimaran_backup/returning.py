@@ -54,7 +54,10 @@ def _is_candidate_behind(ownership: Ownership, root: Root) -> bool:
 
 
 def _is_older_store_behind(ownership: Ownership, root: Root, cluster_id: int) -> bool:
-    """Only its log can prove that a folder is its own, once the task runs."""
+    """Whether the latest folder is another cluster's.
+
+    Only the store's log can prove that a folder is its own, once the task runs.
+    """
     own = [each.id for each in root.folders.values() if each.cluster_id == cluster_id]
     if not own and cluster_id not in root.restores:
         raise UnrelatedError("has another store's backup")

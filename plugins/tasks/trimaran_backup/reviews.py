@@ -56,7 +56,7 @@ class Reviews:
         self._compared: set[ArchiveFile] = set()
 
     async def repeat(self) -> None:
-        """Until cancelled."""
+        """Review the archive whenever that is due, until cancelled."""
         run = self._run
         await run.review.wait()
         while True:
@@ -202,7 +202,7 @@ class Reviews:
         run.newest = catalog.ranges[-1].end if catalog.ranges else None
 
     def _needs_snapshot(self, catalog: Catalog, position: Position, key: Key | None) -> bool:
-        """Also after a change of the key, so that the latest point needs only the active one."""
+        """Whether a snapshot is due. A new key makes one due, so that the latest point needs only the active key."""
         if not catalog.is_complete:
             return True
         snapshots = catalog.ranges[-1].snapshots
@@ -212,7 +212,7 @@ class Reviews:
         return is_due or all(each.key_id != ("" if key is None else key.id) for each in newest)
 
     def _snapshot_age_s(self, catalog: Catalog, position: Position) -> float:
-        """By whichever clock says more: an early snapshot does no harm."""
+        """The age of the newest snapshot, by whichever clock says more: an early snapshot does no harm."""
         if not catalog.ranges:
             return 0.0
         newest = catalog.ranges[-1].snapshots[-1]

@@ -28,7 +28,7 @@ async def save_snapshot(run: Run, position: Position, key: Key | None) -> None:
         data, remaining = await _receive(stream.receive)
         report = Report.decode(data)
         if report.link is Link.DIVERGES:
-            raise ArchiveError(f"the cluster no longer continues the history in {position.folder}")
+            raise ArchiveError(f"the cluster no longer continues the folder {position.folder}")
         end = report.reached
         file = ArchiveFile(FileKind.SNAPSHOT, end.index, end, position.timeline_id, "" if key is None else key.id)
         writer = FileWriter(position.folder, file, key)

@@ -86,7 +86,10 @@ async def delete_superseded(run: Run, position: Position, catalog: Catalog) -> N
 async def _cutoff(
     run: Run, position: Position, catalog: Catalog, earlier: Mapping[Timeline, int], retention_s: float
 ) -> _Cutoff:
-    """By the rules of expiry.py. `earlier` has the dates at which this folder and those before it begin."""
+    """Find where the retention begins, by the rules of expiry.py.
+
+    `earlier` has the dates at which this folder and those before it begin.
+    """
     now = trio.current_time()
     if any(run.memory.ages.age_s(each, now) > retention_s for each in catalog.snapshots):
         return _Cutoff(position.tip.second - retention_s)

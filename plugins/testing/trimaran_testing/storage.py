@@ -379,7 +379,7 @@ class StorageContract(_LogCrashTests, _StateCrashTests):
     Attributes:
         on_disk: False for a plugin that is not persistent; then no processes are killed.
         kills: the number of processes that are killed while they write.
-        check_operations: also test that a log or a state on a server is locked there, each by itself.
+        check_operations: also test that a log and a state on a server each have their own lock there.
     """
 
     on_disk: ClassVar[bool | None] = True

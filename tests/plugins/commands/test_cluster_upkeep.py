@@ -215,7 +215,7 @@ def test_restore_does_not_guess_among_histories(prod):
     as_written_before_0_5(prod)
     back_up(prod.parent)
     back_up(prod.parent, b"other")
-    assert "several histories" in cli("cluster", "restore", prod, code=1)
+    assert "several folders" in cli("cluster", "restore", prod, code=1)
     cli("cluster", "restore", prod, "--from", min((prod.parent / "backup").iterdir()))
     assert len(list(prod.glob("restored/*/*/data/format"))) == 2
 

@@ -64,14 +64,17 @@ def test_service_runs_is_restored_and_grows_into_a_cluster(folder):
         assert shipped(http, 1) == ["tea"]
         until(lambda: http.post("/orders/cake").status_code == 503)
     until(lambda: not has_host(folder / "data"))
-    shell(folder, f"{RESTORE}; {GROW} --port {free_ports(6)}")
-    with serving(folder, "--workers=1", STORE="restored") as http:
+    shell(folder, RESTORE)
+    with serving(folder, "--workers=1", BACKUP_URL="backup") as http:
         assert (shipped(http, 1), http.post("/orders/cake").status_code) == (["tea"], 503)
         with http.stream("GET", "/events", headers={"Last-Event-ID": "9999"}) as events:
             assert 1 < int(next(events.iter_lines()).removeprefix("id: ")) < 9999
+        shell(folder, "trimaran --endpoints ./data put shipped/later '\"jam\"'")
+    until(lambda: not has_host(folder / "data"))
+    shell(folder, f"{GROW} --port {free_ports(6)}")
     with ExitStack() as stack:
         members = [stack.enter_context(serving(folder, "--workers=1", STORE=f"prod/m{n}/member.toml")) for n in "123"]
-        assert [shipped(each, 1) for each in members] == [["tea"]] * 3
+        assert [shipped(each, 2) for each in members] == [["tea", "jam"]] * 3
     assert (folder / "output").read_text().count("since the last report") == 1
 
 

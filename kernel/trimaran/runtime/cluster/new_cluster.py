@@ -151,7 +151,7 @@ def _entries(
     changes = [(ConfChangeKind.REMOVE, MemberChange(ChangeKind.REMOVE, 0, each)) for each in others]
     if own and own.is_learner:
         changes.insert(0, (ConfChangeKind.ADD_VOTER, MemberChange(ChangeKind.PROMOTE, 0, own)))
-    # The bans come first, so that no member is told of its removal without the reason.
+    # The bans come first, so that no member learns of its removal without the reason.
     bans = [pb.BanRequest(name=forced_out_name(each.id)) for each in others if version >= SINCE[Kind.BAN]]
     updates = [pb.MemberUpdateRequest(ID=own.id, peerURLs=urls)] if own and urls else []
     return [

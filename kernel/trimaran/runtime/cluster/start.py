@@ -60,7 +60,7 @@ class ConsensusEngine:
         yield await self._start_member(resources)
 
     async def _start_member(self, resources: Resources) -> Member:
-        """Not part of `start`, whose variables would keep the loaded log and state for as long as the node runs."""
+        """Load the stores, and start the member. As part of `start`, its variables would keep the loaded log and state alive."""
         stores, log = resources.stores, resources.host.log
         found, repair_began = Findings(resources, await load_log(resources)), 0.0
         while True:

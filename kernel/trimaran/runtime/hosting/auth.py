@@ -239,7 +239,7 @@ def make_providers(
     *,
     needed: bool,
 ) -> AuthProviders | ClosedProviders:
-    """Without plugins, signing in fails. If `needed` (auth is on), raises PluginError for missing ones."""
+    """Wrap the auth plugins. Without them, signing in fails; if they are `needed` (auth is on), this raises PluginError."""
     if isinstance(opened, OpenedPlugins):
         return AuthProviders(opened, turns, log, make_threads)
     if needed:

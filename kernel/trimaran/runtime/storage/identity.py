@@ -53,7 +53,7 @@ class Identity(NamedTuple):
 
 
 def new_incarnation(random: MemberRandomness) -> int:
-    """Never 0, which stands for an unknown one."""
+    """Draw an incarnation. It is never 0, which stands for an unknown one."""
     return random.getrandbits(64) | 1
 
 

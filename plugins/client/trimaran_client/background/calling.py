@@ -98,7 +98,10 @@ def _is_from_signal_handler(error: BaseException) -> bool:
 
 
 def _is_handler(frame: FrameType, caller: FrameType) -> bool:
-    """Two checks, because a handler may be wrapped or uninstalled, or may have deleted its frame argument."""
+    """Whether the frame is a signal handler's.
+
+    One check is not enough: a handler may be wrapped or uninstalled, or may have deleted its frame argument.
+    """
     installed = {getattr(signal.getsignal(each), "__code__", None) for each in signal.valid_signals()}
     values = [each for value in frame.f_locals.values() for each in (value if type(value) is tuple else [value])]
     return frame.f_code in installed or any(each is caller for each in values)

@@ -157,7 +157,7 @@ class BlockingClient(Adapter[Client]):
                 self._counting.remove(key)
 
     def _increment(self, key: KeyLike, by: int, ttl_s: int | timedelta | None) -> int:
-        """Without contention, the calling thread tries once. The client's thread combines concurrent calls."""
+        """Increment on the calling thread, or under contention in the client's thread, which combines concurrent calls."""
         bound = self.binding.current()
         in_task = partial(bound.inner.increment, key, by, ttl_s=ttl_s)
         if bound.here is None or may_be_lost() or self._counting.count(key) > 1:

@@ -142,7 +142,7 @@ class EmbeddedBackend(Backend):
     # -- leases
 
     async def lease_hold(self, grant: LeaseGrant) -> RenewedLease:
-        """Not a checkpoint, so that a newly granted lease is always kept alive, even if the task is cancelled."""
+        """Start renewing the lease. This is not a checkpoint, so that a cancellation cannot leave a new lease unrenewed."""
         self.calls.check_open()
         self.calls.renewals = self.calls.renewals or EmbeddedRenewals(self.calls)
         return self.calls.renewals.hold(grant)

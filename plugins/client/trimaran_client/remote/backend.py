@@ -160,7 +160,7 @@ class RemoteBackend(Backend):
         return await self._watches.begin(request)
 
     async def lease_hold(self, grant: LeaseGrant) -> RenewedLease:
-        """Not a checkpoint, so that a newly granted lease is always kept alive, even if the task is cancelled."""
+        """Start renewing the lease. This is not a checkpoint, so that a cancellation cannot leave a new lease unrenewed."""
         if self._owner.is_ancestor:
             return await (await self._in_child()).lease_hold(grant)
         return self._renewals.hold(grant)

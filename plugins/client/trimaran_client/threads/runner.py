@@ -164,7 +164,7 @@ class Runner(Generic[C]):
 
     @property
     def is_own_thread(self) -> bool:
-        """Also true in the storage threads of its node."""
+        """Whether the caller is the client's thread, or a storage thread of its node."""
         thread = CURRENT_THREAD.needed_by or threading.get_ident()
         return thread == self._thread.ident and not self.is_forked and not self.closed.is_done
 

@@ -58,7 +58,7 @@ class _StandIn:
                 run.outcome.result()
 
     async def _run(self, client: Client) -> None:
-        """In the asyncio loop."""
+        """Run the program's task, in the asyncio loop."""
         try:
             await self.__wrapped__(client)
         finally:

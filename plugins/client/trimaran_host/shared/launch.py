@@ -101,7 +101,7 @@ async def leave(client: Participant, role: Role, timeout_s: float = EXIT_S) -> N
 
 
 async def dismiss_host(data_dir: Path) -> None:
-    """Before a process locks a data directory: end a member that is only waiting for its next client there."""
+    """End a member that is only waiting for its next client. Call this before locking its data directory."""
     if run := _run_of_member(data_dir):
         await _wait_for_exit(Participant(run, Terms(trimaran.__version__, {})), Role.LEAVING_PROGRAM, EXIT_S)
 
@@ -139,7 +139,7 @@ def _spawn(plan: Plan, run: RunDirectory, lock: LockFile, stdin: socket.socket) 
 
 
 def _interpreter() -> str:
-    """In a server that embeds Python, such as uWSGI, `sys.executable` is the server."""
+    """Find the Python for the host. In a server that embeds Python, such as uWSGI, `sys.executable` is the server."""
     if getattr(sys, "frozen", False):
         raise StartupError(
             "a frozen program, such as PyInstaller's, cannot start a shared store's host process: use open_node_blocking, "

@@ -235,7 +235,7 @@ class RunDirectory:
     # -- clients
 
     def add_client(self, digest: str) -> LockFile | None:
-        """Only under `join_lock`. None if it should be tried again."""
+        """Create and lock a client's file; None if that should be tried again. The caller holds `join_lock`."""
         return self._add(f"{_CLIENT}{os.urandom(8).hex()}.{digest}")
 
     def add_guest(self) -> LockFile | None:

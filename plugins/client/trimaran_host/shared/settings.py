@@ -119,7 +119,7 @@ def _code_hash(modules: Set[str]) -> str:
 
 
 def pickled(value: Any) -> tuple[bytes, str]:
-    """Also a hash of the modules that define its plugins, if any. Raises ConfigError if the host could not import one."""
+    """Pickle a setting, and hash the modules that define its plugins. Raises ConfigError if the host could not import one."""
     pickler = _Pickler(file := io.BytesIO())
     try:
         pickler.dump(value)

@@ -99,7 +99,7 @@ def may_have_peers(config: NodeConfig, plugins: Plugins) -> bool:
 
 
 def has_other_members(config: NodeConfig) -> bool:
-    """Before the node is open: whether it belongs to a cluster, or will join one. Raises a StartupError."""
+    """Whether a node that is not open yet belongs to a cluster, or will join one. Raises a StartupError."""
     if peers := read_peers(config.data_dir):
         return len(peers) > 1
     return len(config.initial_peer_urls()) > 1 or config.initial_cluster_state == EXISTING
@@ -122,7 +122,7 @@ def _lacks_key(config: NodeConfig, recorded: list[str]) -> bool:
 
 
 def is_running() -> bool:
-    """In the node's block: a cancellation around it has stopped the member's tasks too."""
+    """Whether the member still runs, as seen from its block: a cancellation around that stops the member's tasks too."""
     return trio.current_effective_deadline() > trio.current_time()
 
 

@@ -53,7 +53,7 @@ def _plugin_lines(facts: Facts) -> Iterator[str]:
 
 
 def as_json(facts: Facts, findings: Findings) -> str:
-    """Only ASCII, which also escapes the control characters that JSON allows."""
+    """Encode the report as ASCII, which also escapes the control characters that JSON allows."""
     listed = [each.as_json(check) for check, each in findings]
     members = [{"id": f"{each.id:x}", "name": each.name, "responded": True} for each in facts.members]
     members += [{"id": f"{each.id:x}", "name": each.name, "responded": False} for each in facts.absent]

@@ -59,7 +59,7 @@ class Visit:
 
 
 def reason_of(error: ApiError) -> str:
-    """Without the URL."""
+    """Describe the error without its URL."""
     return error.reason if isinstance(error, NotSent | ConnectionLost) else text_of(error)
 
 

@@ -74,7 +74,7 @@ _ENCRYPTED: Final = "wrapper.encrypted"
 
 
 def cluster_files(directory: Path, members: Sequence[Member], chosen: Composition) -> dict[Path, str]:
-    """By path within `directory`, with new keys. A member's configuration comes after the files that it names."""
+    """Generate the files, with new keys, by path within `directory`. A member's configuration follows the files that it names."""
     label, token, transport = secrets.token_hex(4), secrets.token_hex(16), chosen.transport
     clients = Authority.create(f"trimaran {label} client CA")
     files = {

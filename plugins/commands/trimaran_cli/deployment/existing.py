@@ -83,7 +83,7 @@ class MemberFolder:
 
     @property
     def is_listening(self) -> bool:
-        """Also while it waits for a quorum."""
+        """Whether one of the ports accepts connections, as it does while its member waits for a quorum."""
         for port in self.ports:
             with suppress(OSError), socket.create_connection((self.host, port), _CONNECT_S):
                 return True

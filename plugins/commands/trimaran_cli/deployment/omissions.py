@@ -103,7 +103,7 @@ def _again(*flags: str) -> str:
 
 
 def _terms(path: Path) -> Mapping[str, str]:
-    """Only a store that was shared has them."""
+    """Read the settings of the store's last host. Only a store that was shared has them."""
     with suppress(OSError, StartupError):
         if path.is_dir() and (terms := RunDirectory(path).read_terms()):
             return terms.settings

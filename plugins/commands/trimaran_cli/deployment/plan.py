@@ -74,7 +74,7 @@ def url(host: str, port: int, scheme: str = "https") -> str:
 
 
 def plan_members(hosts: Sequence[str], port: int) -> list[Member]:
-    """Without hosts, the members are local. Members on the same host get consecutive ports."""
+    """Assign names, folders and ports. Without hosts, the members are local; those on one host get consecutive ports."""
     parent = HOSTS_FOLDER if hosts else Path()
     hosts = hosts or [LOOPBACK] * _LOCAL_MEMBERS
     return [

@@ -68,7 +68,7 @@ _STAGING: Final = ".restoring"
     "source",
     type=backup_location,
     metavar="URL",
-    help="Another continuous backup, one history in it, a snapshot file, or a data directory from `trimaran salvage`.",
+    help="Another continuous backup, one folder in it, a snapshot file, or a data directory from `trimaran salvage`.",
 )
 @click.option(
     "--encryption-key-file",
@@ -174,7 +174,7 @@ def _history(member: MemberFolder, source: str | None) -> Catalog:
             catalog = only_catalog(open_destination(source), time.time)
     except ArchiveError as error:
         where = " If it is on the members' machines, first copy it here." if member.is_remote else ""
-        raise ArchiveError(f"{error}\nUse --from to name the backup, or one history in it.{where}") from error
+        raise ArchiveError(f"{error}\nUse --from to name the backup, or one folder in it.{where}") from error
     click.echo(f"The backup has {', '.join(map(str, catalog.ranges)) or 'no full snapshot'}.")
     return catalog
 

@@ -204,7 +204,7 @@ def command_line(words: Sequence[str]) -> Sequence[str]:
 
 
 def _public(setting: str, value: str) -> str:
-    """Only a token plugin itself knows which of its options are secret."""
+    """Hide the secrets in a setting. For a token plugin that is all options, because only the plugin knows which are secret."""
     plugin, comma, _ = value.partition(",")
     return f"{plugin},{HIDDEN}" if setting == "auth-token" and comma else str(without_secrets(setting, value))
 

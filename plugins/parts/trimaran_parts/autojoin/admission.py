@@ -99,7 +99,7 @@ class Admission:
         return JoinResponse(Standing.UNSURE if is_founding else Standing.RUNNING, reason)
 
     def _is_banned(self, name: str) -> bool:
-        """After a downgrade, a ban could not be lifted, so it does not apply."""
+        """Whether the name is banned. After a downgrade, a ban could not be lifted, so it does not apply."""
         machine = self._member.machine
         return machine.version.allows(Kind.BAN) and machine.members.is_banned(name)
 

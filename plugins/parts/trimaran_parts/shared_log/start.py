@@ -197,7 +197,7 @@ async def _first_state(
     if cache is not None:
 
         async def read(after: int) -> View:
-            """Only the positions are compared. A wrapper would decrypt old entries, whose key may be retired."""
+            """Read the positions from the unwrapped log. A wrapper would decrypt old entries, whose key may be retired."""
             return await _reached(worker, partial(unwrapped.read, after), log)
 
         first_index = 0 if loaded is None else loaded.position.index

@@ -99,7 +99,7 @@ class Runner:
             self.done.set()
 
     async def _at_stop(self, finish: Callable[[Client, bool], Awaitable[None]]) -> None:
-        """Also if the task has never run here: the other members may be stopping too."""
+        """Run the task's last step, even if the task has never run here: the other members may be stopping too."""
         self._is_dismissed = False
         is_leader = self._node.member.is_leader
         if (error := await self._run_once(lambda client: finish(client, is_leader), _AT_STOP_S)) is not None:
@@ -124,7 +124,7 @@ class Runner:
         self._dismiss()
 
     async def _keep_running(self) -> None:
-        """Until the task returns or is dismissed."""
+        """Run the task, and restart it after failures, until it returns or is dismissed."""
         log, delay_s = self._node.log, FIRST_DELAY_S
         while not self._is_dismissed:
             began = trio.current_time()

@@ -110,7 +110,7 @@ class Periodic:
         self.schedule()
 
     def _compact(self, revision: int, asked_at: float) -> Steps:
-        """After a failure, the next check tries again."""
+        """Compact up to the revision. After a failure, the next check tries again."""
         outcome = yield from compact(self._member, revision)
         if outcome.error is None or isinstance(outcome.error, Compacted):
             self._next_at = asked_at + self._period_s

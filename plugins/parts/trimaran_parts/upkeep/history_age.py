@@ -45,7 +45,10 @@ def _walk_back(age_s: float, now: Sample, last_before: Callable[[int], Sample | 
 
 
 def _last_write(times: RevisionTimes, current: int, before: int) -> Sample | None:
-    """Only the first revision of its second: later ones also get that second if their clock is behind."""
+    """Find the last second with a write before that time, and its first revision.
+
+    Later ones also get that second if their clock is behind.
+    """
     second = times.second_of(times.revision_at(before, current) or 0)
     if second is None or second >= before or (previous := times.revision_at(second, current)) is None:
         return None

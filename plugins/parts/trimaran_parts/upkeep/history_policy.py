@@ -70,6 +70,6 @@ def history_to_keep(stage: Stage, usage: Usage, write_bytes: int) -> Kept | None
 
 
 def needs_warning(stage: Stage, usage: Usage) -> bool:
-    """Also for a few large versions, which would otherwise be dropped without one."""
+    """Whether the history is long or large. A few large versions count too, or they would be dropped without a warning."""
     is_long = usage.old_versions >= VERSIONS_WARNED or usage.history_bytes >= usage.quota_bytes / 2
     return is_long and stage is not Stage.BOUNDED

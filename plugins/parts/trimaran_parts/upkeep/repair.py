@@ -102,7 +102,10 @@ class Repair:
         return [each.id for each in peers.members if each.id != self.own.member]
 
     async def fetch(self, source: int, silence_s: float) -> FetchedState:
-        """Also raises LinkError, RemovedError, OutdatedError; NoSpaceError or OSError if the state cannot be stored."""
+        """Fetch another member's state.
+
+        Also raises LinkError, RemovedError, OutdatedError; NoSpaceError or OSError if the state cannot be stored.
+        """
         stores, contents = self._stores, self._contents
         link, witnessed = await self._resources.peers.dial_for_repair(source)
         try:

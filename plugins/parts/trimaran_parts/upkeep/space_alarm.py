@@ -28,7 +28,10 @@ def start(member: Member) -> None:
 
 
 def is_automatic(member: Member) -> bool:
-    """By default, an alarm that a program has raised on purpose stays until its embedded store is closed."""
+    """Whether the alarm is disarmed automatically.
+
+    By default, one that a program has raised stays until its embedded store closes.
+    """
     config = member.config
     is_kept = config.keeps_alarm or member.proposals.is_alarm_manual
     return config.auto_disarm_nospace or (config.is_embedded and not is_kept)

@@ -131,7 +131,7 @@ def from_status(status: pb.StatusResponse, at: float) -> Reading:
 
 
 def from_description(text: str, at: float) -> tuple[Reading, list[str]]:
-    """Also returns the problems with certificate files. Raises ValueError for another release's format."""
+    """Parse a member's description, and list the problems with its certificate files. Raises ValueError for another format."""
     try:
         fields = json.loads(text)
         return _described(fields, at), [each["error"] for each in fields["certificates"] if "error" in each]

@@ -316,7 +316,7 @@ def _history(facts: Facts) -> Iterator[Finding]:
 
 
 def _backup(facts: Facts) -> Iterator[Finding]:
-    """Only the leader archives. A cluster without continuous backup may be backed up in another way."""
+    """Check the leader's continuous backup. Having none is not a finding, because the cluster may be backed up in another way."""
     configured = [each for each in facts.members if each.last.backup is not None]
     for leader in facts.members if configured else ():
         backup = leader.last.backup

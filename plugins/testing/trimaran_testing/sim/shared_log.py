@@ -114,7 +114,7 @@ class MemoryLog:
         self._batches = [batch for batch in self._batches if batch.last <= kept]
 
     def lose_unsynced(self, *, attendance: bool) -> None:
-        """After a crash: messages are not durable, nor is the record of who is alive."""
+        """Forget what a crash loses: the messages, and the record of who is alive."""
         self._messages.clear()
         if attendance:
             self._seen.clear()

@@ -246,7 +246,7 @@ def test_cluster_with_the_same_id_and_another_history_gets_its_own_folder(tmp_pa
         archived(url)
         second = observed(node)
     assert len(logged(caplog, "backup_new_history")) == 1
-    assert "several histories" in cli("snapshot", "restore", url, "--data-dir", tmp_path / "no", exit_code=1).output
+    assert "several folders" in cli("snapshot", "restore", url, "--data-dir", tmp_path / "no", exit_code=1).output
     folders = sorted(url.glob("0*"))
     assert [restored(each, tmp_path / each.name) for each in folders] == [first, second]
 

@@ -284,13 +284,11 @@ def test_two_histories_must_be_chosen_between_and_cannot_be_mixed(tmp_path):
     ours, theirs = Made(tmp_path), Made(tmp_path, timeline_id="0000000b")
     ours.rounds(1)
     foreign = theirs.rounds(2)[1]
-    with pytest.raises(
-        ArchiveError, match=f"several histories.*\n  {ours.path}/: revisions 1 to 2.*\n  {theirs.path}/"
-    ):
+    with pytest.raises(ArchiveError, match=f"several folders.*\n  {ours.path}/: revisions 1 to 2.*\n  {theirs.path}/"):
         replayed(tmp_path, Target())
     assert contents(replayed(ours.path, Target())) == contents(ours.state)
     shutil.copy(foreign, ours.path)
-    with pytest.raises(ArchiveError, match="mixes two histories"):
+    with pytest.raises(ArchiveError, match="mixes the files of two stores"):
         replayed(ours.path, Target(revision=2))
 
 

@@ -94,7 +94,7 @@ class Programs:
     # The programs' lives.
 
     def start(self, wanted: PlannedClient, workload: Workload | None = None) -> None:
-        """Without a `workload`, it runs that of its role."""
+        """Start a program. Without a `workload`, it runs that of its role."""
         workload = workload or WORKLOADS[wanted.role]
         if self._installed is None:
             self._installed = ExitStack()
