@@ -67,6 +67,9 @@ def _set(option: str, value: str) -> bool:
 def _c_interface() -> Any:
     import ctypes
 
+    # pyuwsgi is uWSGI as an extension module. Python loads it with private symbols, but hooks can call only global ones.
+    if extension := sys.modules.get("pyuwsgi"):
+        ctypes.PyDLL(extension.__file__, ctypes.RTLD_GLOBAL)
     api = ctypes.PyDLL(None)
     api.strdup.restype = ctypes.POINTER(ctypes.c_char)
     api.PyInterpreterState_Head.restype = api.PyInterpreterState_Main.restype = ctypes.c_void_p

@@ -1,4 +1,7 @@
-"""uWSGI forks in C, and by default without the GIL or Python's hooks."""
+"""uWSGI forks in C, and by default without the GIL or Python's hooks.
+
+To test pyuwsgi, run this file in an environment that has it instead of uwsgi: both install the same command.
+"""
 
 import json
 import os
@@ -109,9 +112,22 @@ def test_workers_start_and_a_dead_one_releases_its_lock(tmp_path, flags):
     assert "may hang" not in (tmp_path / "uwsgi.log").read_text()
 
 
+def test_symbols_of_pyuwsgi_become_global():
+    program = """
+import sys
+from google._upb import _message  # any extension module will do
+from trimaran_client.threads.uwsgi_forks import _c_interface
+sys.modules["pyuwsgi"] = _message
+_c_interface().PyInit__message
+"""
+    subprocess.run([sys.executable, "-c", program], check=True)
+
+
 def test_workers_start_after_a_reload(tmp_path):
     (tmp_path / "calm").touch()
-    with serving(tmp_path, "--module app --master") as (server, port):
+    # pyuwsgi would restart outside its virtual environment.
+    binary = sys.executable if UWSGI.with_name("pyuwsgi").exists() else UWSGI
+    with serving(tmp_path, f"--module app --master --binary-path {binary}") as (server, port):
         wait_for_workers(tmp_path, 2)
         assert ask(port)[1] == 1
         server.send_signal(signal.SIGHUP)
