@@ -14,13 +14,26 @@ from trimaran.state.version import Version
 DEADLINES_SINCE: Final = Version(3, 7, 6)
 _DEADLINE: Final = Struct(">qq")
 DEADLINE_BYTES: Final = _DEADLINE.size
+BOOT_ID_MAX: Final = 2**18 - 1
+#: More than twice any uptime plus the longest TTL.
+BOOT_SPAN_MS: Final = 2**45
 
 
 class Deadline(NamedTuple):
-    """One moment by two clocks: the time of day, which can jump, and the time since boot, which a reboot resets."""
+    """One moment by two clocks: the time of day, which can jump, and the time since boot, which a reboot resets.
+
+    `boot_ms` counts from the boot ID times BOOT_SPAN_MS, because a third field would need a new cluster version.
+    Release 0.6 wrote the ID 0, and reads any other as a distant time, which shortens no lease.
+    """
 
     unix_ms: int
     boot_ms: int
+
+
+def split_boot(deadline: Deadline) -> tuple[int, int]:
+    """The boot ID, and the milliseconds since that boot, which may be negative."""
+    boot_id = round(deadline.boot_ms / BOOT_SPAN_MS)
+    return boot_id, deadline.boot_ms - boot_id * BOOT_SPAN_MS
 
 
 def encode_deadline(deadline: Deadline) -> bytes:

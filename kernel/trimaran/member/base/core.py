@@ -17,7 +17,7 @@ from trimaran.member.base.steps import Resume
 from trimaran.member.base.timers import Timers
 from trimaran.metrics.member import MemberMetrics
 from trimaran.order import Entry, Order, Role
-from trimaran.state.deadline import Deadline
+from trimaran.state.deadline import BOOT_SPAN_MS, Deadline
 from trimaran.state.machine import Machine
 
 
@@ -82,7 +82,8 @@ class MemberCore:
 
     def lease_deadline(self, left_s: float) -> Deadline:
         """The deadline to store for a lease that has this much time left."""
-        return Deadline(ceil((self.host.unix_time() + left_s) * 1000), ceil((self.host.boot_time() + left_s) * 1000))
+        boot_ms = self.host.boot_id * BOOT_SPAN_MS + ceil((self.host.boot_time() + left_s) * 1000)
+        return Deadline(ceil((self.host.unix_time() + left_s) * 1000), boot_ms)
 
     @property
     def is_alone(self) -> bool:

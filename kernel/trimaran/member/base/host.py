@@ -9,6 +9,9 @@ from trimaran.order import Role
 
 
 class MemberHost(Protocol):
+    #: Identifies the clock of `boot_time`: at most BOOT_ID_MAX, and 0 if unknown.
+    boot_id: int
+
     def wake(self) -> None:
         """Run a turn soon."""
         ...
@@ -47,6 +50,7 @@ class ManualHost:
 
     def __init__(self, timers: Timers) -> None:
         self._timers = timers
+        self.boot_id = 0
 
     def now(self) -> float:
         return self._timers.now

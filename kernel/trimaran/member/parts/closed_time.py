@@ -1,8 +1,8 @@
 """How much of its TTL a lease has left when a lone member starts. Pure.
 
 Only the time of day spans a reboot or a restore, but it can jump. That may end a key early, but it must not end a lock whose
-holder is still running. So if there may be such a holder, time counts only as far as the boot clock confirms it: that clock
-never advances by more than the time that has passed, with or without a reboot.
+holder is still running. So if there may be such a holder, time counts only as far as the boot clock confirms it. The clock
+of another boot confirms nothing for a lock, because it may be that of another machine.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 
 from trimaran.api.wire import mod_revision
 from trimaran.order import Entry, EntryKind
-from trimaran.state.deadline import Deadline
+from trimaran.state.deadline import Deadline, split_boot
 from trimaran.state.entry import second_of
 from trimaran.state.lease import Lease
 from trimaran.state.machine import Machine
@@ -53,10 +53,11 @@ def time_left_s(lease: Lease, machine: Machine, last_run: LastRun, now: Deadline
     deadline = lease.deadline
     if deadline is None:
         return inf if may_be_held else _estimated_end(lease, machine, last_run) - now.unix_ms / 1000
+    (stored_boot, end_ms), (this_boot, uptime_ms) = split_boot(deadline), split_boot(now)
     # Without a checkpoint, a crash may have lost the last renewal.
-    if may_be_held and may_be_lock and not lease.remaining:
+    if may_be_held and may_be_lock and (not lease.remaining or stored_boot not in (0, this_boot)):
         return inf
-    by_date_s, by_uptime_s = (deadline.unix_ms - now.unix_ms) / 1000, (deadline.boot_ms - now.boot_ms) / 1000
+    by_date_s, by_uptime_s = (deadline.unix_ms - now.unix_ms) / 1000, (end_ms - uptime_ms) / 1000
     if now.unix_ms < 1000 * CLOCK_SET_SINCE_S:
         return by_uptime_s
     return max(by_date_s, by_uptime_s) if may_be_held else by_date_s

@@ -43,6 +43,7 @@ class TrioHost:
         self.system = SYSTEM.get()
         self.stopwatch = self.system.stopwatch
         self.boot_time = self.system.boot_time
+        self.boot_id = self.system.boot_id
 
     def unix_time(self) -> float:
         return self.system.unix_time()

@@ -8,11 +8,13 @@ unchanged. So the kernel must not start a thread, read the time or draw a random
 from __future__ import annotations
 
 import random
+import socket
 import threading
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import TypeVar
+from typing import Final, TypeVar
+from zlib import crc32
 
 import trio
 
@@ -20,17 +22,30 @@ from trimaran.clock import boot_time, monotonic
 from trimaran.disk.space import free_bytes
 from trimaran.runtime.base.memory import memory_bytes
 from trimaran.runtime.base.worker import Arrivals, Worker
+from trimaran.state.deadline import BOOT_ID_MAX
 
 T = TypeVar("T")
+_BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
+
+
+def _boot_id() -> int:
+    try:
+        name = _BOOT_ID.read_bytes()
+    except OSError:  # only Linux has the file, but it is enough to distinguish machines
+        name = socket.gethostname().encode(errors="replace")
+    return 1 + crc32(name) % BOOT_ID_MAX
 
 
 class System:
     """The real one. Its clocks may be read on any thread."""
 
+    boot_id = 0
+
     def __init__(self) -> None:
         self.random: random.Random = random.SystemRandom()
         self.monotonic: Callable[[], float] = monotonic
         self.boot_time: Callable[[], float] = boot_time
+        self.boot_id = _boot_id()
         self.unix_time: Callable[[], float] = time.time
         #: For durations in metrics; no decision depends on it.
         self.stopwatch: Callable[[], float] = monotonic

@@ -45,6 +45,7 @@ class Computer(System):
         self._clock = trio.testing.MockClock(autojump_threshold=0)
         self._not_running_s = self._clock_error_s = 0.0
         self._booted_at_s = -_BOOT_S
+        self.boot_id = 1
         self.random = Random(seed)
         self.monotonic = self._clock.current_time
         self.boot_time = lambda: self.now_s - self._booted_at_s
@@ -86,6 +87,7 @@ class Computer(System):
         """The store must be closed."""
         self._not_running_s += seconds
         self._booted_at_s = self.now_s - min(seconds, _BOOT_S)
+        self.boot_id += 1
 
     def set_clock(self, by_s: float) -> None:
         self._clock_error_s += by_s

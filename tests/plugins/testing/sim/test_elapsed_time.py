@@ -349,6 +349,30 @@ async def test_clock_jump_ends_no_lease_that_a_remote_client_may_hold(computer, 
     assert await present_after_opening(computer, **LISTENING) == []
 
 
+@either_end
+@pytest.mark.parametrize("jump_s", [DAY_S, -EPOCH_S])
+@simulated
+async def test_uptime_of_another_machine_ends_no_lease_that_a_remote_client_may_hold(computer, dies, jump_s):
+    async with computer.open(**LISTENING) as store:
+        await put_both(store, 600)
+    computer.boot_id, computer.boot_time = 7, lambda: computer.now_s + DAY_S
+    computer.set_clock(jump_s)
+    assert await present_after_opening(computer, dies=dies, **LISTENING) == ["leased"]
+    computer.skip(601)
+    assert await present_after_opening(computer, **LISTENING) == []
+
+
+@pytest.mark.parametrize(("closed_s", "keys"), [(599, ["expiring", "leased"]), (601, [])])
+@simulated
+async def test_closed_time_counts_for_a_deadline_without_a_boot_id(computer, closed_s, keys):
+    computer.boot_id = 0
+    async with computer.open(**LISTENING) as store:
+        await put_both(store, 600)
+    computer.boot_id = 7
+    computer.skip(closed_s)
+    assert await present_after_opening(computer, **LISTENING) == keys
+
+
 @simulated
 async def test_server_counts_an_outage_and_a_sleep_only_for_keys_with_a_ttl(computer):
     async with computer.open() as store:
