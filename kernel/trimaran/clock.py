@@ -20,5 +20,6 @@ if sys.platform == "win32":
 else:
     _CLOCK = getattr(time, "CLOCK_UPTIME_RAW", time.CLOCK_MONOTONIC)  # the first on macOS
     monotonic = partial(time.clock_gettime, _CLOCK)
-    _BOOT_CLOCK = getattr(time, "CLOCK_MONOTONIC" if sys.platform == "darwin" else "CLOCK_BOOTTIME", None)
+    # macOS derives CLOCK_MONOTONIC from the time of day, and it can step back.
+    _BOOT_CLOCK = getattr(time, "CLOCK_MONOTONIC_RAW" if sys.platform == "darwin" else "CLOCK_BOOTTIME", None)
     boot_time = monotonic if _BOOT_CLOCK is None else partial(time.clock_gettime, _BOOT_CLOCK)

@@ -5,6 +5,7 @@ Source: RFC 8305 (several addresses are tried in turn, a quarter of a second apa
 
 from __future__ import annotations
 
+import errno
 import socket
 from collections.abc import Callable, Sequence
 from contextlib import AbstractAsyncContextManager, nullcontext
@@ -94,7 +95,9 @@ async def connect(family: int, address: Any, open_socket: OpenSocket) -> socket.
         try:
             with socket_address(address) if family == AF_UNIX else nullcontext(address) as reachable:
                 sock.connect(reachable)
-        except BlockingIOError:
+        except BlockingIOError as error:
+            if family == AF_UNIX and error.errno == errno.EAGAIN:  # unlike after EINPROGRESS, the attempt has ended
+                raise OSError(errno.EAGAIN, "the server is busy: its listen backlog is full") from None
             await wait_ready(sock, is_write=True)
             if code := sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
                 raise OSError(code, socket_error_text(code)) from None

@@ -349,8 +349,10 @@ def _remove_stale(path: str) -> None:
     except FileNotFoundError:
         return
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as probe, socket_address(path) as address:
+        probe.setblocking(False)
         try:
-            probe.connect(address)
+            with contextlib.suppress(BlockingIOError):  # its backlog is full
+                probe.connect(address)
         except ConnectionRefusedError:
             os.unlink(path)
 

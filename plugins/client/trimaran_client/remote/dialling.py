@@ -10,11 +10,13 @@ import socket
 import ssl
 from collections.abc import Sequence
 from contextlib import suppress
+from pathlib import Path
 from typing import Final
 
 import anyio
 
 from trimaran.platforms import AF_UNIX
+from trimaran_client.file_locks import is_locked
 from trimaran_client.remote.endpoint import ServerEndpoint, is_directory, request_socket
 from trimaran_client.remote.failures import DialFailed, describe_error
 from trimaran_client.system import SYSTEM
@@ -62,6 +64,8 @@ async def _connect_to_directory(endpoint: ServerEndpoint) -> socket.socket:
             if not (checks_left and request_socket(endpoint.url)):
                 break
             await anyio.sleep(_SOCKET_CHECK_S)
+        if is_locked(Path(endpoint.path).with_name("host.lock")):  # macOS also refuses if the backlog is full
+            raise DialFailed("its host is not accepting connections: it is busy, starting or stopping")
     except NotADirectoryError as error:
         raise DialFailed("not a directory: for a configuration file, use its data-dir") from error
     except OSError as error:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import select
 import signal
 import termios
 import tty
@@ -13,6 +14,16 @@ from typing import Final
 import trio
 
 _STDIN: Final = 0
+_POLL_S: Final = 0.05
+
+
+async def wait_for_input() -> None:
+    try:
+        await trio.lowlevel.wait_readable(_STDIN)
+    except OSError:  # on macOS, kqueue and poll reject /dev/tty
+        while not select.select([_STDIN], [], [], 0)[0]:  # noqa: ASYNC110
+            await trio.sleep(_POLL_S)
+        await trio.lowlevel.checkpoint()
 
 
 async def until_quit_key(work: Callable[[], Awaitable[None]]) -> None:
@@ -42,7 +53,7 @@ def _has_keyboard() -> bool:
 
 async def _cancel_on_key(scope: trio.CancelScope) -> None:
     while True:
-        await trio.lowlevel.wait_readable(_STDIN)
+        await wait_for_input()
         if os.read(_STDIN, 1) in (b"q", b""):
             scope.cancel()
 

@@ -18,7 +18,8 @@ if sys.platform == "win32":
 
 else:
     from trimaran_cli.ctl.keyboard import until_quit_key as until_quit_key
+    from trimaran_cli.ctl.keyboard import wait_for_input
 
     async def read_line() -> bytes:
-        await trio.lowlevel.wait_readable(sys.stdin)
+        await wait_for_input()
         return sys.stdin.buffer.readline()
