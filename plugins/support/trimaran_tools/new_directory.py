@@ -44,6 +44,8 @@ class NewDirectory:
         # A symbolic link is kept: the directory that it points to is created or filled.
         self._place = Path(os.path.realpath(target))
         self._held: DataDir | None = None
+        if wal_dir and self._place in wal_dir.resolve().parents:  # the log would create it, and block the rename
+            make_dirs(self._place)
         with ExitStack() as stack:
             if self._place.exists():
                 stack.enter_context(keeping_owner(self._place, wal_dir))

@@ -16,8 +16,13 @@ import click
 
 import trimaran
 from tests.build import REPOSITORY
-from tests.compatibility.released import samples, shared_store
-from tests.compatibility.released.released_build import WITHOUT_SHARED_SAMPLE, package_path, released_build
+from tests.compatibility.released import owned_store, samples, shared_store
+from tests.compatibility.released.released_build import (
+    WITHOUT_OWNED_SAMPLE,
+    WITHOUT_SHARED_SAMPLE,
+    package_path,
+    released_build,
+)
 from tests.plugins.order.server import one_postgres
 from tests.plugins.tasks.backup.live import archived
 from tests.servers import running
@@ -43,8 +48,9 @@ def main(commit, data):
                 subprocess.run(["tar", "-xzf", archive, "-C", folder], check=True)
             for sample in sorted(samples.SAMPLES.keys() - os.listdir(folder)):
                 (_record_database if sample == "postgresql" else _record_sample)(checkout, folder / sample, sample)
-            if commit not in WITHOUT_SHARED_SAMPLE and not (shared := folder / shared_store.SAMPLE).exists():
-                _run(checkout, shared_store.__name__, shared)
+            for module, earlier in ((shared_store, WITHOUT_SHARED_SAMPLE), (owned_store, WITHOUT_OWNED_SAMPLE)):
+                if commit not in earlier and not (folder / module.SAMPLE).exists():
+                    _run(checkout, module.__name__, folder / module.SAMPLE)
             options = ["--owner=0", "--group=0", "--numeric-owner", *(f"--exclude={each}" for each in NOT_DATA)]
             subprocess.run(["tar", "-czf", archive, *options, "-C", folder, "."], check=True)
 

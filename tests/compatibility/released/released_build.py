@@ -14,6 +14,8 @@ from tests.servers import require_tool
 RELEASES = ["81089b5", "5aff342", "401bb02", "8697483", "43178cb", "e6e00c6", "2e27791", "150a9ec", "74990f9"]
 #: The releases before 0.6 had no periodic or delayed jobs.
 WITHOUT_SHARED_SAMPLE = RELEASES[: RELEASES.index("2e27791") + 1]
+#: Those before 0.7 had no claims, directory IDs or recorded protections.
+WITHOUT_OWNED_SAMPLE = RELEASES[: RELEASES.index("74990f9") + 1]
 
 
 def released_build(target: Path, release: str) -> Path:

@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 import trimaran
-from tests.compatibility.released import samples, shared_store
-from tests.compatibility.released.released_build import RELEASES, WITHOUT_SHARED_SAMPLE
+from tests.compatibility.released import owned_store, samples, shared_store
+from tests.compatibility.released.released_build import RELEASES, WITHOUT_OWNED_SAMPLE, WITHOUT_SHARED_SAMPLE
 from tests.plugins.client.host.shared.hosts import until
 from tests.plugins.order.server import one_postgres
 from tests.plugins.tasks.backup.live import archived, cli
@@ -159,3 +159,20 @@ def test_shared_store_keeps_its_expiring_keys_and_jobs(release, tmp_path):
         with pytest.raises(QueueEmpty), mail.take(timeout_s=0):
             pass
         assert b"later" in [kv.value for kv in store.get_prefix("mail")]
+
+
+@pytest.mark.parametrize("release", [*RELEASES[len(WITHOUT_OWNED_SAMPLE) :], "this build"])
+def test_store_keeps_its_id_its_protections_and_its_claim(release, tmp_path, caplog):
+    folder = tmp_path / owned_store.SAMPLE
+    if release in RELEASES:
+        unpack(release, owned_store.SAMPLE, tmp_path)
+    else:
+        owned_store.write(tmp_path / "elsewhere")
+        shutil.copytree(tmp_path / "elsewhere", folder, ignore=shutil.ignore_patterns("trimaran.run"))
+    recorded = (folder / "data/format").read_text()
+    with trimaran.open_store_blocking(folder / "data"):
+        until(lambda: "protection_omitted" in caplog.text and "backup_omitted" in caplog.text)
+    assert ("\nid " in recorded, (folder / "data/format").read_text()) == (True, recorded)
+    for starts, name in enumerate(("data", "next", "data"), 2):  # at its last start, it is behind the backup
+        with owned_store.opened(folder, name) as store:
+            assert store.increment("starts") == starts

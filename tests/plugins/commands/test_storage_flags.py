@@ -68,3 +68,11 @@ def test_restore_warns_of_unused_settings_that_would_make_a_difference(tmp_path:
     result = run("snapshot", "restore", tmp_path / "missing", "--data-dir", tmp_path / "new", "--config-file", file)
     assert "does not exist" in result.stderr
     assert re.findall("using the defaults of (.*), not", result.stderr) == warnings
+
+
+def test_restore_creates_a_data_directory_that_contains_its_wal_dir(tmp_path):
+    with running(trimaran(tmp_path / "server")) as server:
+        assert run("snapshot", "save", tmp_path / "saved", "--endpoints", server.url).exit_code == 0
+    new = tmp_path / "parent/new"
+    restored = run("snapshot", "restore", tmp_path / "saved", "--data-dir", new, "--wal-dir", new / "wal")
+    assert (restored.exit_code, run("check", new).exit_code) == (0, 0), restored.output
