@@ -85,5 +85,6 @@ def in_progress() -> InProgress:
 @cache
 def prepare_for_exit() -> None:
     with suppress(AttributeError, RuntimeError):  # there is no such hook, or the main thread has ended
-        import_module("concurrent.futures.thread")  # first, because the hooks run in reverse order
+        for pool in ("thread", "process"):  # first, because the hooks run in reverse order
+            import_module(f"concurrent.futures.{pool}")
         threading._register_atexit(lambda: in_progress().wait_at_exit())  # type: ignore[attr-defined]

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from types import FrameType
 
-from trimaran_client.forking import Process
+from trimaran.platforms import register_at_fork
 
 
 class Sigterm:
@@ -16,15 +16,20 @@ class Sigterm:
 
     def __init__(self) -> None:
         self.was_caught, self.waits = False, 0
-        self.previous, self.process = signal.getsignal(signal.SIGTERM), Process.current
+        self.previous = signal.getsignal(signal.SIGTERM)
 
     def __call__(self, number: int, frame: FrameType | None) -> None:
         self.was_caught = True
         if callable(self.previous):
             self.previous(number, frame)
-        elif self.process.is_ancestor:  # a job's forked child must still end
-            signal.signal(number, self.previous)
-            signal.raise_signal(number)
+
+
+def _restore() -> None:
+    if isinstance(handler := signal.getsignal(signal.SIGTERM), Sigterm):
+        signal.signal(signal.SIGTERM, handler.previous)
+
+
+register_at_fork(after_in_child=_restore)  # so that a job can terminate its child
 
 
 @contextmanager
@@ -36,11 +41,11 @@ def catching_sigterm() -> Iterator[Sigterm]:
         return
     if isinstance(handler.previous, Sigterm):
         handler = handler.previous
-    handler.process, handler.waits = Process.current, handler.waits + 1
+    handler.waits += 1
     try:
         signal.signal(signal.SIGTERM, handler)
         yield handler
     finally:
         handler.waits -= 1
-        if not handler.waits and isinstance(signal.getsignal(signal.SIGTERM), Sigterm):
-            signal.signal(signal.SIGTERM, handler.previous)
+        if not handler.waits:
+            _restore()

@@ -16,7 +16,7 @@ from typing import Final, TypeVar
 
 import anyio
 
-from trimaran.api.errors import ApiError, PermissionDenied
+from trimaran.api.errors import ApiError, NoSpace, PermissionDenied
 from trimaran_client.backend import Backend
 from trimaran_client.background.calling import JobFunction
 from trimaran_client.closed import ClientClosed, running_loop
@@ -103,6 +103,8 @@ class BaseWorker(ABC):
         text = described(error)
         if isinstance(error, PermissionDenied):
             text += f"; it needs to read and write the prefix {self._prefix!r}"
+        elif isinstance(error, NoSpace):
+            text += "; if waiting jobs fill the store, raise its quota instead of deleting them"
         if text != self._logged and not (self._is_stopping and isinstance(error, ClientClosed)):
             LOG.warning("%s cannot run: %s", self._what, text)
         self._logged = text

@@ -4,14 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import re
 from collections.abc import Callable
 from functools import partial
 from threading import get_ident, main_thread
-from typing import Any
+from typing import Any, Final
 
 import anyio.from_thread
 import anyio.lowlevel
 
+from trimaran.api.errors import ApiError
 from trimaran_client.backend import Backend
 from trimaran_client.background.calling import JobFunction
 from trimaran_client.background.handle import Handle
@@ -22,6 +24,10 @@ from trimaran_client.in_progress import Doer
 from trimaran_client.log_relay import LOG
 from trimaran_client.queues.delivery import Delivery
 from trimaran_client.queues.job import Job, JobLost
+from trimaran_client.tasks import Tasks
+
+#: A job that takes longer is logged.
+_SLOW_S: Final = 600
 
 
 class Consumer(Handle):
@@ -70,26 +76,36 @@ class ConsumingWorker(BaseWorker):
         finally:
             try:
                 await delivery.__aexit__(type(failure) if failure is not None else None, failure, None)
-            except JobLost as error:
+            except ApiError as error:
                 LOG.warning("%s could not acknowledge a job, which may run again: %s", self._what, error)
+                if not isinstance(error, JobLost):
+                    raise  # for a pause, because the job is available again immediately
             finally:
                 self._running = None
 
     async def _call(self, job: Job) -> BaseException | None:
         try:
-            await self._function.call(job, self._adapt(job), may_leave_thread=True)
+            async with Tasks() as tasks:
+                tasks.start_soon(self._warn_if_slow, job)
+                await self._function.call(job, self._adapt(job), may_leave_thread=True)
         except (Exception, asyncio.CancelledError) as error:  # the function may have awaited a cancelled task
             await anyio.lowlevel.checkpoint_if_cancelled()
             if job.lost and isinstance(error, JobLost):
                 LOG.warning("%s was interrupted: %s", self._what, error)
                 return error
             LOG.exception("%s failed on job %s, in attempt %d", self._what, job.id, job.attempt)
-            if not main_thread().is_alive() and "after interpreter shutdown" in str(error):  # so would every job
+            if not main_thread().is_alive() and re.search(
+                "after (interpreter )?shutdown", str(error)
+            ):  # so would every job
                 LOG.error("%s stops, because thread pools end with the main thread: call wait() there", self._what)
                 self.request_stop()
                 return Missed()  # the attempt does not count
             return error if isinstance(error, Exception) else RuntimeError("cancelled")  # so that its retry is delayed
         return None
+
+    async def _warn_if_slow(self, job: Job) -> None:
+        await anyio.sleep(_SLOW_S)
+        LOG.warning("%s is still running job %s after %d s, and takes no other meanwhile", self._what, job.id, _SLOW_S)
 
 
 class JobForThread:

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from datetime import timedelta
 from functools import partial
 from typing import Final, TypedDict
+from weakref import WeakKeyDictionary
 
 from trimaran_client.background.calling import JobFunction
 from trimaran_client.durations import seconds, whole_seconds
@@ -28,6 +29,8 @@ from trimaran_client.workers import checked_stop_timeout
 
 #: How long a dead consumer keeps its job.
 JOB_TTL_S: Final = 10
+#: For each client: its clock's reading at the last ID, and how often that has repeated.
+_LAST_READING: Final[WeakKeyDictionary[object, tuple[int, int]]] = WeakKeyDictionary()
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,13 +87,13 @@ class WorkQueue:
         return await self._enqueue_with(self._client, value, delay_s)
 
     async def _enqueue_with(self, client: SessionClient, value: bytes, delay_s: float | timedelta) -> str:
-        job_id = _new_id()
+        job_id = self._new_id()
         await client.put(self._keys.new(job_id.encode(), SYSTEM.unix_time(), seconds(delay_s)), value)
         return job_id
 
     def enqueue_op(self, value: bytes, *, delay_s: float | timedelta = 0) -> Put:
         """The operation that adds a job, for a transaction that makes other changes or has conditions."""
-        return Put(self._keys.new(_new_id().encode(), SYSTEM.unix_time(), seconds(delay_s)), value)
+        return Put(self._keys.new(self._new_id().encode(), SYSTEM.unix_time(), seconds(delay_s)), value)
 
     async def count(self) -> int:
         """The number of jobs that are waiting, delayed or in progress. Dead letters do not count."""
@@ -174,6 +177,9 @@ class WorkQueue:
             await self._client.txn(compare=[Key(claim.key).mod_revision == claim.mod_revision], success=deletes)
         )
 
-
-def _new_id() -> str:
-    return f"{SYSTEM.unix_time_ns():020}-{SYSTEM.random.getrandbits(32):08x}"
+    def _new_id(self) -> str:
+        """Make an ID that sorts after the client's earlier ones, even if its clock is coarse or frozen."""
+        client, now_ns = self._client.backend.detached_calls or self, SYSTEM.unix_time_ns()
+        last_ns, repeats = _LAST_READING.get(client, (0, 0))
+        _LAST_READING[client] = now_ns, (repeats := repeats + 1 if now_ns == last_ns else 0)
+        return f"{now_ns + repeats:020}-{SYSTEM.random.getrandbits(32):08x}"

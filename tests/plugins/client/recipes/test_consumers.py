@@ -91,6 +91,27 @@ def test_consumers_can_stop_each_other(server):
     until(lambda: not left(server))
 
 
+def test_jobs_keep_their_order_while_the_clock_is_frozen(server, monkeypatch):
+    monkeypatch.setattr("trimaran_client.system.SYSTEM.unix_time_ns", lambda: 10**18)
+    ids = [server.work_queue("frozen").enqueue(b"") for _ in range(20)]
+    assert ids == sorted(ids)
+
+
+def test_slow_job_and_its_refused_acknowledgement_are_logged(monkeypatch, caplog):
+    def work(_job):
+        until(lambda: "still running job" in caplog.text)
+        for size in (100_000, 3_000, 0):
+            with suppress(errors.NoSpace):
+                for number in range(1000):
+                    node.put(f"{size}/{number}", bytes(size))
+
+    monkeypatch.setattr("trimaran_client.queues.consumer._SLOW_S", 0)
+    with trimaran.open_node_blocking(storage="memory", quota_backend_bytes=2**20) as node:
+        node.work_queue("q").enqueue(b"")
+        node.work_queue("q").consume(work)
+        until(lambda: "could not acknowledge" in caplog.text and "raise its quota" in caplog.text)
+
+
 def test_mistakes_are_raised_by_the_call(server):
     for function in (None, lambda: None, lambda _: (yield)):
         with pytest.raises(TypeError, match="takes the job"):
@@ -210,6 +231,13 @@ async def work_in_pool(job):
     work(job)
     await asyncio.to_thread(int)
 
+def work_in_process(job):
+    work(job)
+    from concurrent.futures import ProcessPoolExecutor
+    from multiprocessing import get_context
+    with ProcessPoolExecutor(1, get_context("spawn")) as pool:
+        pool.submit(int).result()
+
 def loop():
     for _ in range(2):
         try:
@@ -226,6 +254,7 @@ def loop():
     [
         ("queue.consume(work)", ["jobs"]),
         ("queue.consume(work_in_pool)", ["jobs"]),
+        ("queue.consume(work_in_process)", ["jobs"]),
         ("threading.Thread(target=loop, daemon=True).start()", ["jobs"]),
         ("threading.Thread(target=loop).start()", []),
         ("(own := queue.take()).__enter__(); began.set()", ["attempts", "jobs", "jobs"]),
@@ -242,6 +271,9 @@ def test_wait_returns_after_sigterm_and_the_current_job(server, tmp_path, wait):
     program = f"""{PROGRAM}
 def terminate(_job):
     until(lambda: callable(signal.getsignal(signal.SIGTERM)))
+    warnings.simplefilter("ignore", DeprecationWarning)
+    child = os.fork() or os._exit(callable(signal.getsignal(signal.SIGTERM)))
+    print(os.waitpid(child, 0)[1])
     os.kill(os.getpid(), signal.SIGTERM)
     until(lambda: trimaran_client.workers.CURRENT_WORKER.get()._is_stopping)
 
@@ -252,7 +284,7 @@ async def main():
 {wait}
 print(queue.count(), signal.getsignal(signal.SIGTERM).name)
 """
-    assert run(program, tmp_path, *server.client_urls) == ["1 SIG_DFL"]
+    assert run(program, tmp_path, *server.client_urls) == ["0", "1 SIG_DFL"]
 
 
 @pytest.mark.long
