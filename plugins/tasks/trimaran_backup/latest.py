@@ -97,7 +97,8 @@ def _check_left_behind(
 ) -> None:
     """Reports the writes that the chosen folder lacks, of the one before it and of later ones without a claim."""
     candidates = root.candidates()
-    before = candidates[: candidates.index(chosen)][-1:] if root.claim_of(chosen.id) else []
+    is_automatic = root.claim_of(chosen.id) and chosen.cluster_id in root.restores  # otherwise a person has chosen it
+    before = candidates[: candidates.index(chosen)][-1:] if is_automatic else []
     aside = [each for each in root.folders.values() if root.is_aside(each.id) and each > chosen and each.id != own_id]
     for each in (*before, *aside):
         history = _history(destination, root, each)
@@ -108,7 +109,7 @@ def _check_left_behind(
         if history.origin and each in aside and not is_copy:
             raise ArchiveError(
                 f"{history.folder} has writes of a store that ran beside the owner of {destination}{chosen}: move it away, "
-                "or restore it by hand to make it current"
+                "or restore it by hand to make it current, which leaves the owner's later writes behind"
             )
         if each in contained:
             warn(

@@ -97,6 +97,7 @@ class RemoteCaller:
         self.random = random
         self.tokens = tokens
         self.detached_calls = DetachedCalls()
+        self.has_written = False
         self.cache: CachedReads | None = None
         self._closed = False
         self._is_replacing_token = False
@@ -147,7 +148,9 @@ class RemoteCaller:
         def send(channel: Channel, metadata: Metadata, timeout_s: float | None) -> Awaitable[bytes]:
             return channel.unary(path, request, metadata, timeout_s, response_bytes_max, read_only=read_only)
 
-        return await _Attempts(self, path, send, options, read_only).run(endpoint)
+        response = await _Attempts(self, path, send, options, read_only).run(endpoint)
+        self.has_written |= not read_only
+        return response
 
     async def attempt(
         self,

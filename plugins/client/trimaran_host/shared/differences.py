@@ -7,6 +7,7 @@ import os
 import re
 from collections.abc import Collection
 from contextlib import suppress
+from pathlib import Path
 from typing import Final, NamedTuple
 
 from trimaran_client.log_relay import LOG
@@ -84,13 +85,22 @@ def conflict(plan: Plan, running: Terms, facts: Facts, *, is_opening: bool) -> S
             f"{path} is open in {_holder(running)}, and {'; '.join(unsafe)}. Use the same everywhere; to change storage, "
             "encryption or access control, first stop all processes that have the store open"
         )
-    misses_restore = own.settings.get("tasks.backup.restore") == "true" and BACKUP not in running.protections()
-    if is_opening and misses_restore and (not facts.has_data or is_unrelated_to_backup(path)):
+    restores, host_restores = (each.settings.get("tasks.backup.restore") == "true" for each in (own, running))
+    if is_opening and restores and not host_restores and (not facts.has_data or _was_not_restored(path, running)):
         return StoreConflictError(
-            f"{path} is open in a process without a backup, so backup_restore has had no effect: stop all "
+            f"{path} is open in a process without backup_restore, so that has had no effect: stop all "
             "processes that have the store open, and use the same settings everywhere"
         )
     return None
+
+
+def _was_not_restored(data_dir: Path, running: Terms) -> bool:
+    """Whether the store began empty, and has either no backup or no claim to it."""
+    if BACKUP not in running.protections():
+        return is_unrelated_to_backup(data_dir)
+    from trimaran_backup.tenure import read_tenure  # its package loads the plugin system
+
+    return (tenure := read_tenure(data_dir)) is not None and not (tenure.source or tenure.claim)
 
 
 def log_standing(plan: Plan, running: Terms, facts: Facts, *, is_opening: bool) -> None:

@@ -203,6 +203,23 @@ def test_unrelated_store_gets_its_own_folder_and_never_becomes_current(caplog):
     assert "has writes of another store" in caplog.text
 
 
+def test_complete_restore_by_hand_is_not_reported_as_lost_writes(caplog):
+    run("first")
+    cli("snapshot", "restore", "backup", "--data-dir", "second")
+    assert (run("second"), run("third"), logged(caplog, "backup_restore_problem")) == (2, 3, [])
+
+
+@pytest.mark.long
+def test_worker_does_not_join_a_script_that_has_started_empty_beside_the_backup(tmp_path):
+    run("first")
+    with open_store_blocking("first", backup_url="backup"):
+        open_store_blocking("first", **AUTO).close()
+    with open_store_blocking("second", backup_url="backup"):
+        until(lambda: read_tenure(tmp_path / "second"))
+        with pytest.raises(trimaran.StoreConflictError, match="has had no effect"):
+            open_store_blocking("second", **AUTO)
+
+
 def test_folder_that_is_restored_by_hand_becomes_current(tmp_path):
     run("first"), run("second")
     with node("job", backup_restore=False) as job:
