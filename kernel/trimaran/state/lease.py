@@ -92,6 +92,11 @@ class Lease:
         #: that was a renewal, and its time.
         self.client: tuple[str, str, bool, float] | None = None
 
+    @property
+    def may_be_lock(self) -> bool:
+        # A lock that shares the lease of a key with a TTL adds a key of its own.
+        return not self.is_ttl or len(self.keys or ()) > 1
+
     def take_over(self) -> None:
         self.phase, self.checkpoint_sequence = Phase.CHECKPOINTED if self.remaining else Phase.RUNNING, 0
 

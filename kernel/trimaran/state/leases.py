@@ -95,6 +95,15 @@ def without_generations(pairs: Iterable[tuple[bytes, bytes]]) -> list[tuple[byte
     return [(key, restored_value(value, stored_deadline(value))) for key, value in pairs]
 
 
+def checkpointed_at(key: bytes, value: bytes, unix_ms: int) -> bytes:
+    """A value of the bucket, with the time that a key with a TTL has left then. That is at least 1 s, since 0 means all."""
+    if not (is_ttl_lease(_signed(_KEY.unpack(key)[0])) and (deadline := stored_deadline(value))):
+        return value
+    ttl, remaining = _VALUE.unpack_from(value)
+    left_s = min(-((unix_ms - decode_deadline(deadline).unix_ms) // 1000), remaining or ttl)
+    return _VALUE.pack(ttl, max(left_s, 1)) + value[_VALUE.size :]
+
+
 def stored_deadline(value: bytes) -> bytes:
     """The encoded deadline in a value of the bucket; empty if it has none."""
     return value[_DEADLINE_AT:]

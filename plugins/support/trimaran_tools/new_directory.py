@@ -44,7 +44,7 @@ class NewDirectory:
         # A symbolic link is kept: the directory that it points to is created or filled.
         self._place = Path(os.path.realpath(target))
         self._held: DataDir | None = None
-        if wal_dir and self._place in wal_dir.resolve().parents:  # the log would create it, and block the rename
+        if wal_dir and wal_dir.resolve().is_relative_to(self._place):  # the log would create it, and block the rename
             make_dirs(self._place)
         with ExitStack() as stack:
             if self._place.exists():

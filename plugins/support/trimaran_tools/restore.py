@@ -96,7 +96,12 @@ async def restore_snapshot(
     Raises RestoreError, ConfigError, StorageError, PluginError; then there is no new directory.
     """
     require_posix("a store in a directory")
+    return await restore_state(
+        snapshot_source(source, keys, skip_hash_check=skip_hash_check), config, bump_revision, plugins
+    )
 
+
+def snapshot_source(source: Path, keys: Decrypter | None, *, skip_hash_check: bool = False) -> StateSource:
     def check() -> None:
         check_kind(source, keys)
         if not skip_hash_check:
@@ -107,7 +112,23 @@ async def restore_snapshot(
         with open_snapshot(source, keys) as file:
             yield partial(read_snapshot, file)
 
-    return await restore_state(StateSource(str(source), opened, check), config, bump_revision, plugins)
+    return StateSource(str(source), opened, check)
+
+
+def aged(source: StateSource, unix_ms: int) -> StateSource:
+    """Deduct the time up to `unix_ms` from the keys' TTLs. A lone member does that when it starts, but a cluster does not."""
+
+    def read_aged(read: ReadState) -> tuple[Pairs, Iterator[Revision]]:
+        pairs, revisions = read()
+        changed = [(key, leases.checkpointed_at(key, value, unix_ms)) for key, value in pairs.get(leases.BUCKET, ())]
+        return {**pairs, leases.BUCKET: changed} if changed else pairs, revisions
+
+    @contextmanager
+    def opened(scratch: Path) -> Iterator[ReadState]:
+        with source.open(scratch) as read:
+            yield partial(read_aged, read)
+
+    return StateSource(source.name, opened, source.check)
 
 
 async def restore_state(

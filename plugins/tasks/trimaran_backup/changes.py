@@ -150,7 +150,7 @@ class Changes:
                     "backup_new_history",
                     folder=f"{run.destination}{run.memory.begun}",
                     reason="the other folders have files of another cluster or user, or from before a restore",
-                    next_step="delete them when you no longer need them: retention applies only to this folder",
+                    next_step="if this store lacks their data, stop it and restore them. Retention applies only to this folder",
                 )
         timeline = run.memory.begun
         folder = run.destination.folder(str(timeline))

@@ -97,8 +97,7 @@ def _check_left_behind(
 ) -> None:
     """Reports the writes that the chosen folder lacks, of the one before it and of later ones without a claim."""
     candidates = root.candidates()
-    is_automatic = root.claim_of(chosen.id) and chosen.cluster_id in root.restores  # otherwise a person has chosen it
-    before = candidates[: candidates.index(chosen)][-1:] if is_automatic else []
+    before = candidates[: candidates.index(chosen)][-1:] if root.claim_of(chosen.id) else []
     aside = [each for each in root.folders.values() if root.is_aside(each.id) and each > chosen and each.id != own_id]
     for each in (*before, *aside):
         history = _history(destination, root, each)
@@ -114,6 +113,10 @@ def _check_left_behind(
         if each in contained:
             warn(
                 f"two stores ran at the same time: the last writes in {history.folder} are not restored, but stay in that folder"
+            )
+        elif each in before and chosen.cluster_id not in root.restores:  # nothing records its source
+            warn(
+                f"{history.folder} is from before a restore by hand: any writes after the restored point stay only in that folder"
             )
         else:
             warn(f"{history.folder} has writes of another store, which are not restored, but stay in that folder")

@@ -1,11 +1,14 @@
 """`trimaran cluster init --from`."""
 
+import json
 import re
 import shlex
 import shutil
 import subprocess
 import sys
+import time
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -158,3 +161,17 @@ def test_cluster_has_the_keys_history_and_leases_of_a_crashed_store(tmp_path):
         read_until(runner)
         found = as_root(tmp_path / "prod", "trimaran get k; trimaran get k --rev 2; trimaran lease list")
     assert found.startswith("k\nnew\nk\nold\nfound 1 leases")
+
+
+@pytest.mark.long
+@pytest.mark.cluster
+def test_keys_keep_only_the_rest_of_their_ttl(monkeypatch):
+    with open_node_blocking(data_dir="data") as node:
+        node.put("ended", b"", ttl_s=5000), node.put("kept", b"", ttl_s=9000)
+        leases = [kv.lease for kv in node.get_prefix("")]
+    monkeypatch.setattr(seeding, "time", SimpleNamespace(time=lambda: time.time() + 8000))
+    init("data")
+    with started(Path("prod")) as runner:
+        read_until(runner)
+        outputs = [as_root(Path("prod"), f"trimaran lease timetolive {each:x} -w json") for each in leases]
+    assert [round(json.loads(each)["ttl"], -3) for each in outputs] == [0, 1000]

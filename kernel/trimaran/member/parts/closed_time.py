@@ -47,15 +47,13 @@ def last_second(entries: Sequence[Entry]) -> int:
 
 def time_left_s(lease: Lease, machine: Machine, last_run: LastRun, now: Deadline) -> float:
     """Negative if the lease is overdue, and infinite if that cannot be determined safely."""
-    # A lock that shares the lease of a key with a TTL adds a key of its own.
-    may_be_lock = not lease.is_ttl or len(lease.keys or ()) > 1
-    may_be_held = last_run.has_local_clients or (may_be_lock and last_run.had_network)
+    may_be_held = last_run.has_local_clients or (lease.may_be_lock and last_run.had_network)
     deadline = lease.deadline
     if deadline is None:
         return inf if may_be_held else _estimated_end(lease, machine, last_run) - now.unix_ms / 1000
     (stored_boot, end_ms), (this_boot, uptime_ms) = split_boot(deadline), split_boot(now)
     # Without a checkpoint, a crash may have lost the last renewal.
-    if may_be_held and may_be_lock and (not lease.remaining or stored_boot not in (0, this_boot)):
+    if may_be_held and lease.may_be_lock and (not lease.remaining or stored_boot not in (0, this_boot)):
         return inf
     by_date_s, by_uptime_s = (deadline.unix_ms - now.unix_ms) / 1000, (end_ms - uptime_ms) / 1000
     if now.unix_ms < 1000 * CLOCK_SET_SINCE_S:

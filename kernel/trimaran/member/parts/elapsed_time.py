@@ -175,7 +175,9 @@ class ElapsedTime:
     def _deadline(self, lease: Lease) -> Deadline | None:
         if not (self._tracks(lease) and self._allows_deadlines()):
             return None
-        deadline = self._member.lease_deadline(lease.ends_at - self._member.host.boot_time())
+        deadline = self._member.lease_deadline(
+            lease.ends_at - self._member.host.boot_time(), may_be_lock=lease.may_be_lock
+        )
         if lease.deadline is not None and self._member.host.unix_time() < CLOCK_SET_SINCE_S:
             return Deadline(max(lease.deadline.unix_ms, deadline.unix_ms), deadline.boot_ms)
         return deadline

@@ -35,7 +35,9 @@ class ExpiringService:
             raise errors.LeaseTTLTooLarge
         choose_lease(member, request)
         lease, key_hash = request.put.lease, hash(request.put.key)
-        head = expiring_head(lease, self._recent.get(key_hash, 0), member.lease_deadline(request.ttl_s))
+        head = expiring_head(
+            lease, self._recent.get(key_hash, 0), member.lease_deadline(request.ttl_s, may_be_lock=False)
+        )
         done = partial(self._applied, call, key_hash, lease)
         call.propose(Kind.EXPIRING_PUT, call.data, expiring_put_cost(request), done, 0, head)
 

@@ -80,17 +80,28 @@ class BaseWorker(ABC):
             self._running.lose("it was stopped, or the client is closing")
 
     async def _work(self) -> None:
-        CURRENT_WORKER.set(self)
+        """Give each run a new task, so that it inherits no context variable or cancellation from the previous one."""
         try:
-            with self._whole:
-                while not self._is_stopping:
-                    try:
-                        await self._run_next()
-                    except Exception as error:  # a schedule's function may raise anything
-                        await self._while_idle(partial(anyio.sleep, self._pause_after_s(error)))
+            while not self._is_stopping:
+                spawn(partial(self._turn, has_run := anyio.Event()), Context(), self.interrupt)
+                await has_run.wait()
         finally:
             self.workers.discard(self)
             self.ended.set()
+
+    async def _turn(self, has_run: anyio.Event) -> None:
+        CURRENT_WORKER.set(self)
+        try:
+            with anyio.CancelScope() as self._whole:
+                try:
+                    await self._run_next()
+                except Exception as error:  # a schedule's function may raise anything
+                    await self._while_idle(partial(anyio.sleep, self._pause_after_s(error)))
+        except BaseException:  # from a signal handler
+            self._is_stopping = True
+            raise
+        finally:
+            has_run.set()
 
     async def _while_idle(self, wait: Callable[[], Awaitable[T]]) -> T | None:
         with anyio.CancelScope() as self._idle:

@@ -5,9 +5,9 @@ from __future__ import annotations
 import asyncio
 import inspect
 import re
+import threading
 from collections.abc import Callable
 from functools import partial
-from threading import get_ident, main_thread
 from typing import Any, Final
 
 import anyio.from_thread
@@ -94,10 +94,10 @@ class ConsumingWorker(BaseWorker):
                 LOG.warning("%s was interrupted: %s", self._what, error)
                 return error
             LOG.exception("%s failed on job %s, in attempt %d", self._what, job.id, job.attempt)
-            if not main_thread().is_alive() and re.search(
-                "after (interpreter )?shutdown", str(error)
-            ):  # so would every job
-                LOG.error("%s stops, because thread pools end with the main thread: call wait() there", self._what)
+            if _is_due_to_exit(error):
+                LOG.error(
+                    "%s stops, because the main thread has ended: call wait() there to keep it running", self._what
+                )
                 self.request_stop()
                 return Missed()  # the attempt does not count
             return error if isinstance(error, Exception) else RuntimeError("cancelled")  # so that its retry is delayed
@@ -108,13 +108,21 @@ class ConsumingWorker(BaseWorker):
         LOG.warning("%s is still running job %s after %d s, and takes no other meanwhile", self._what, job.id, _SLOW_S)
 
 
+def _is_due_to_exit(error: BaseException) -> bool:
+    """Whether every job may fail from now on: exit hooks close resources, and pools end with the main thread."""
+    if threading.main_thread().is_alive():
+        return False
+    is_in_hooks = not any(each.is_alive() and not each.daemon for each in threading.enumerate())
+    return is_in_hooks or bool(re.search("after (interpreter )?shutdown", str(error)))
+
+
 class JobForThread:
     """An async client's job for an ordinary function. Its `ack` blocks, because nothing would await a coroutine."""
 
     def __init__(self, job: Job) -> None:
-        self._job, self._loop_thread = job, get_ident()
+        self._job, self._loop_thread = job, threading.get_ident()
 
     def __getattr__(self, name: str) -> Any:
         found = getattr(self._job, name)
-        is_blocking = inspect.iscoroutinefunction(found) and get_ident() != self._loop_thread
+        is_blocking = inspect.iscoroutinefunction(found) and threading.get_ident() != self._loop_thread
         return partial(anyio.from_thread.run, found) if is_blocking else found

@@ -97,7 +97,8 @@ class RemoteCaller:
         self.random = random
         self.tokens = tokens
         self.detached_calls = DetachedCalls()
-        self.has_written = False
+        #: The paths of its successful calls that may have written.
+        self.written: set[str] = set()
         self.cache: CachedReads | None = None
         self._closed = False
         self._is_replacing_token = False
@@ -149,7 +150,8 @@ class RemoteCaller:
             return channel.unary(path, request, metadata, timeout_s, response_bytes_max, read_only=read_only)
 
         response = await _Attempts(self, path, send, options, read_only).run(endpoint)
-        self.has_written |= not read_only
+        if not read_only:
+            self.written.add(path)
         return response
 
     async def attempt(

@@ -7,7 +7,6 @@ import os
 import re
 from collections.abc import Collection
 from contextlib import suppress
-from pathlib import Path
 from typing import Final, NamedTuple
 
 from trimaran_client.log_relay import LOG
@@ -86,7 +85,7 @@ def conflict(plan: Plan, running: Terms, facts: Facts, *, is_opening: bool) -> S
             "encryption or access control, first stop all processes that have the store open"
         )
     restores, host_restores = (each.settings.get("tasks.backup.restore") == "true" for each in (own, running))
-    if is_opening and restores and not host_restores and (not facts.has_data or _was_not_restored(path, running)):
+    if is_opening and restores and not host_restores and _was_not_restored(plan, running, facts):
         return StoreConflictError(
             f"{path} is open in a process without backup_restore, so that has had no effect: stop all "
             "processes that have the store open, and use the same settings everywhere"
@@ -94,13 +93,15 @@ def conflict(plan: Plan, running: Terms, facts: Facts, *, is_opening: bool) -> S
     return None
 
 
-def _was_not_restored(data_dir: Path, running: Terms) -> bool:
+def _was_not_restored(plan: Plan, running: Terms, facts: Facts) -> bool:
     """Whether the store began empty, and has either no backup or no claim to it."""
     if BACKUP not in running.protections():
-        return is_unrelated_to_backup(data_dir)
+        return not facts.has_data or is_unrelated_to_backup(plan.data_dir)
+    if not is_same(*(each.settings.get("tasks.backup.url") for each in (plan.terms, running))):
+        return False
     from trimaran_backup.tenure import read_tenure  # its package loads the plugin system
 
-    return (tenure := read_tenure(data_dir)) is not None and not (tenure.source or tenure.claim)
+    return (tenure := read_tenure(plan.data_dir)) is not None and not (tenure.source or tenure.claim)
 
 
 def log_standing(plan: Plan, running: Terms, facts: Facts, *, is_opening: bool) -> None:

@@ -7,6 +7,7 @@ program opens the store.
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
@@ -33,6 +34,7 @@ from trimaran_settings.protections import BACKUP
 
 #: The longest wait for a host that another process starts, and the pause after its own has failed.
 _WAIT_S: Final = 30.0
+_CHANGES_DATA: Final = re.compile(r"\.(KV|Expiring|Lease|Auth)/")
 
 
 class Guest(connect):
@@ -57,7 +59,7 @@ class Guest(connect):
     async def __aexit__(self, *_: object) -> None:
         try:
             await super().__aexit__()
-            if self._caller.has_written and self._command.facts.is_for_commands:
+            if any(map(_CHANGES_DATA.search, self._caller.written)) and self._command.facts.is_for_commands:
                 _warn_if_not_backed_up(self._run.data_dir)
         finally:
             if not self._reopening.owner.is_ancestor:
@@ -77,7 +79,7 @@ def _warn_if_not_backed_up(data_dir: Path) -> None:
     from trimaran_settings.record import read_protections  # too slow to import for every command
 
     if BACKUP in read_protections(data_dir):
-        text = "%s is closed, so this change is not backed up until its program opens it again. A restore before then loses it"
+        text = "%s is closed, so changes are not backed up until its program opens it again. A restore before then loses them"
         LOG.warning(text, data_dir)
 
 

@@ -24,7 +24,7 @@ _FILE: Final = "notices"
 PASSING: Final = frozenset({
     "accept_failed", "client_revoked", "connection_failed", "dead_client_not_released", "disk_resumed", "disk_stalled",
     "letter_refused", "limit_exceeded", "members_not_compared", "membership_change_refused", "message_dropped",
-    "no_space_cleared", "order_not_reached", "peer_accept_failed", "peer_unreachable", "publish_failed",
+    "no_space_cleared", "order_not_reached", "peer_accept_failed", "peer_refused", "peer_unreachable", "publish_failed",
     "sign_ins_delayed", "slow_disk", "slow_network", "slow_request", "slow_turn", "snapshot_not_sent",
     "state_cache_discarded", "task_stalled", "tls_failed", "waiting_for_majority", "writes_stalled",
 })  # fmt: skip

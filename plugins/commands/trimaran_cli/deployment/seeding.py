@@ -6,10 +6,10 @@ Invariants: the source is only read. Each member's file is marked, so that it ca
 from __future__ import annotations
 
 import shutil
+import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, nullcontext
 from dataclasses import replace
-from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -39,7 +39,7 @@ from trimaran_settings.plugin_options import PluginOptions, overlaid
 from trimaran_settings.record import read_record
 from trimaran_support.temporary import temporary_folder
 from trimaran_tools.closed_store import read_closed_store
-from trimaran_tools.restore import Restored, StateSource, restore_state, run_restore
+from trimaran_tools.restore import Restored, StateSource, aged, restore_state, snapshot_source
 from trimaran_tools.snapshot_file import RestoreError, check_kind, keyring_of
 
 _ENCRYPTED: Final = "wrapper.encrypted"
@@ -76,22 +76,27 @@ class Source:
             raise RestoreError(f"{path} is encrypted: pass its --encryption-key-file")
 
     @contextmanager
-    def opened(self, bump_revision: int = 0) -> Iterator[Restore]:
+    def opened(self, bump_revision: int = 0, *, ages_ttls: bool = False) -> Iterator[Restore]:
+        with self._state() as state:
+            current = aged(state, int(1000 * time.time())) if ages_ttls else state  # the same for all members
+            yield lambda config: trio.run(restore_state, current, config, bump_revision)
+
+    @contextmanager
+    def _state(self) -> Iterator[StateSource]:
         trio.run(dismiss_host, self.path)
         if not self.path.is_dir():
             check_kind(self.path, self.keys)
-            yield partial(run_restore, self.path, keys=self.keys, bump_revision=bump_revision)
+            yield snapshot_source(self.path, self.keys)
         elif is_locked(self.path / LOCK):
             with temporary_folder() as folder:
                 keys = self.keys or (_temporary_keys(folder / "key") if self.wrappers else None)
                 trio.run(self._save, folder / "snapshot.db", keys)
                 click.echo(f"Warning: {self.path} is open. Its writes from now on are not copied.", err=True)
-                yield partial(run_restore, folder / "snapshot.db", keys=keys, bump_revision=bump_revision)
+                yield snapshot_source(folder / "snapshot.db", keys)
         else:
             self._require_plugins()
             with read_closed_store(self.path, self._options, self._plugins) as read:
-                state = StateSource(str(self.path), lambda _scratch: nullcontext(read))
-                yield lambda config: trio.run(restore_state, state, config, bump_revision)
+                yield StateSource(str(self.path), lambda _scratch: nullcontext(read))
 
     def _require_plugins(self) -> None:
         stored = read_format(self.path)
@@ -125,7 +130,7 @@ def write_seeded(directory: Path, files: Mapping[Path, str], members: Sequence[M
     if directory.resolve().is_relative_to(source.path):
         raise RestoreError(f"it is inside {source.path}, which must not change")
     marked = {path: f"{INIT_MARK} = true\n{text}" for path, text in files.items() if path.name == CONFIG_FILE}
-    with source.opened() as restore, writing_files(directory, {**files, **marked}):
+    with source.opened(ages_ttls=True) as restore, writing_files(directory, {**files, **marked}):
         try:
             restored = _fill([MemberFolder(directory / each.folder) for each in members], restore)
         except BaseException:

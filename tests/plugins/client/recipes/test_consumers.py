@@ -1,6 +1,7 @@
 """Consumers, and what a stop does to the jobs in progress."""
 
 import asyncio
+import contextvars
 import threading
 from contextlib import suppress
 
@@ -64,6 +65,18 @@ async def test_consumer_survives_errors_and_outages(end, monkeypatch, caplog, fu
         await consumer.stop()
         assert [kv.key for kv in await client.get_prefix("")] == [b"done/4"]
     assert (caplog.text.count("failed on job"), caplog.text.count("cannot run")) == (3, 1)
+
+
+async def test_job_inherits_no_context_variable_from_the_previous_one(server):
+    async def work(job):
+        seen.append(tenant.get(None))
+        tenant.set(job.id)
+
+    seen, tenant = [], contextvars.ContextVar("tenant")
+    async with trimaran.connect(server.client_urls) as client:
+        client.work_queue("q").consume(work)
+        await until_keys(client, "q/", 0)
+    assert seen == [None, None]
 
 
 def test_each_call_adds_a_consumer(server):
@@ -288,7 +301,9 @@ print(queue.count(), signal.getsignal(signal.SIGTERM).name)
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(("function", "expected"), [("work", []), ("work_in_pool", ["jobs"])])
+@pytest.mark.parametrize(
+    ("function", "expected"), [("work", []), ("work_in_pool", ["jobs"]), ("lambda job: work(job).fails", ["jobs"])]
+)
 def test_job_during_a_slow_exit_hook_is_done_or_given_back_uncounted(server, tmp_path, function, expected):
     program = f"""{PROGRAM}
 import atexit, logging

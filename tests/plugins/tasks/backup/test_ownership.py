@@ -203,21 +203,21 @@ def test_unrelated_store_gets_its_own_folder_and_never_becomes_current(caplog):
     assert "has writes of another store" in caplog.text
 
 
-def test_complete_restore_by_hand_is_not_reported_as_lost_writes(caplog):
+def test_source_of_a_restore_by_hand_is_not_called_another_store(caplog):
     run("first")
     cli("snapshot", "restore", "backup", "--data-dir", "second")
-    assert (run("second"), run("third"), logged(caplog, "backup_restore_problem")) == (2, 3, [])
+    assert (run("second"), run("third"), "from before a restore by hand" in caplog.text) == (2, 3, True)
 
 
 @pytest.mark.long
-def test_worker_does_not_join_a_script_that_has_started_empty_beside_the_backup(tmp_path):
+def test_worker_does_not_join_a_script_that_has_started_empty_beside_the_backup():
     run("first")
     with open_store_blocking("first", backup_url="backup"):
         open_store_blocking("first", **AUTO).close()
     with open_store_blocking("second", backup_url="backup"):
-        until(lambda: read_tenure(tmp_path / "second"))
         with pytest.raises(trimaran.StoreConflictError, match="has had no effect"):
             open_store_blocking("second", **AUTO)
+        open_store_blocking("second", **AUTO | {"backup_url": "its-own"}).close()
 
 
 def test_folder_that_is_restored_by_hand_becomes_current(tmp_path):

@@ -189,7 +189,7 @@ def test_last_release_can_open_the_store_after_a_command_or_a_downgrade(tmp_path
 def test_only_a_write_to_a_closed_store_warns_that_it_is_not_backed_up(tmp_path, capfd):
     with open_store_blocking(data := tmp_path / "data", backup_url=str(tmp_path / "backup")):
         command(data, "put k 1")
-    for words in ("get k", "list queues", "history k", "snapshot save saved.db"):
+    for words in ("get k", "list queues", "alarm list", "history k", "snapshot save saved.db"):
         command(data, words)
     assert "not backed up" not in capfd.readouterr().err
     command(data, "put k 2")

@@ -64,7 +64,8 @@ class Project:
         process = subprocess.Popen([sys.executable, "-m", *command.split()], start_new_session=True, **self._options)
         try:
             yield process
-            os.killpg(process.pid, signal.SIGTERM)
+            # Celery hangs if the signal kills a child that holds the lock of its queue.
+            (os.kill if command.startswith("celery") else os.killpg)(process.pid, signal.SIGTERM)
             process.wait(DEADLINE_S)
             until(lambda: not has_host(self.data))
         finally:
