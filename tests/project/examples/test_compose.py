@@ -112,7 +112,7 @@ def test_cluster_recovers_from_one_member_and_from_a_snapshot(tmp_path):
     with reader.cluster():
         reader.run(f"ETCDCTL_ENDPOINTS=127.0.0.1:{port}; trimaran put key saved; trimaran snapshot save backup.db")
     reader.run("rm -r prod/m2/data prod/m3/data")
-    with reader.running(block("--force-new-cluster", RECOVERY)):
+    with reader.running(block("prod/m1/member.toml --force-new-cluster", RECOVERY)):
         reader.wait_for("trimaran put key later")
     with reader.cluster():
         assert reader.members() == ["m1", "m2", "m3"]

@@ -15,7 +15,7 @@ import anyio
 import anyio.to_thread
 
 from trimaran.failures import failures_of
-from trimaran_client.background.databases import clean_async_connections, clean_connections
+from trimaran_client.background.databases import clean_connections, with_clean_connections
 from trimaran_client.kinds import is_generator_function
 from trimaran_client.locks.claim import Claim
 
@@ -50,7 +50,7 @@ class JobFunction:
         if inspect.isawaitable(result):
             with claim.cancel_on_loss(), _ending_only_the_run(SystemExit):
                 try:
-                    await _with_clean_connections(result)
+                    await with_clean_connections(result)
                 except BaseExceptionGroup as group:  # a task group wraps an exit
                     if (exits := group.subgroup(SystemExit)) is None:
                         raise
@@ -70,11 +70,6 @@ class JobFunction:
 def check_consumer(function: Callable[..., object]) -> None:
     if not callable(function) or is_generator_function(function) or not _accepts(function, None):
         raise TypeError(f"a consumer needs an ordinary or async function that takes the job, got {function!r}")
-
-
-async def _with_clean_connections(call: Awaitable[object]) -> None:
-    async with clean_async_connections():
-        await call
 
 
 @contextmanager
@@ -109,7 +104,7 @@ def _is_handler(frame: FrameType, caller: FrameType) -> bool:
 
 async def _until_lost(claim: Claim, call: Awaitable[object]) -> None:
     """Run the call until the claim is lost. This polls, because the claim's events belong to another loop."""
-    task = asyncio.ensure_future(_with_clean_connections(call))
+    task = asyncio.ensure_future(with_clean_connections(call))
     while not task.done():
         await asyncio.wait([task], timeout=0.1)
         if not task.done() and claim.lost:

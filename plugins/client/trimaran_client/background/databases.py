@@ -6,8 +6,8 @@ Does nothing unless the program has configured Django. Source: django/db/__init_
 from __future__ import annotations
 
 import sys
-from collections.abc import AsyncIterator, Iterator
-from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, suppress
+from collections.abc import Awaitable, Iterator
+from contextlib import AsyncExitStack, contextmanager, suppress
 
 from trimaran_client.log_relay import LOG
 from trimaran_client.tasks import in_asyncio_task
@@ -22,18 +22,20 @@ def clean_connections() -> Iterator[None]:
         _clean()
 
 
-@asynccontextmanager
-async def clean_async_connections() -> AsyncIterator[None]:
-    """The run's queries get a thread of their own. In the default one, cleaning would close other tasks' cursors."""
+async def with_clean_connections(call: Awaitable[object]) -> None:
+    """Await a run, whose queries get a thread of their own. In the default one, cleaning would close other tasks' cursors.
+
+    This is not a context manager, because `asyncio.run` closes async generators before the run is interrupted.
+    """
     if not (_uses_django() and in_asyncio_task()):  # `sync_to_async` needs asyncio
-        yield
+        await call
         return
     from asgiref.sync import ThreadSensitiveContext, sync_to_async
 
     await (stack := AsyncExitStack()).enter_async_context(ThreadSensitiveContext())
     stack.push_async_callback(sync_to_async(_clean), is_last_use=True)
     try:
-        yield
+        await call
     finally:
         with suppress(RuntimeError):  # thread pools refuse work once the main thread has ended
             await stack.aclose()

@@ -97,7 +97,8 @@ def _was_not_restored(plan: Plan, running: Terms, facts: Facts) -> bool:
     """Whether the store began empty, and has either no backup or no claim to it."""
     if BACKUP not in running.protections():
         return not facts.has_data or is_unrelated_to_backup(plan.data_dir)
-    if not is_same(*(each.settings.get("tasks.backup.url") for each in (plan.terms, running))):
+    urls = [each.settings.get("tasks.backup.url", "") for each in (plan.terms, running)]
+    if len({os.path.realpath(url) if os.path.isabs(url) else url.rstrip("'/") for url in urls}) > 1:
         return False
     from trimaran_backup.tenure import read_tenure  # its package loads the plugin system
 

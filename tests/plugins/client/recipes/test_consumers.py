@@ -320,3 +320,22 @@ def slow_hook():
     server.delete_prefix("q/")
     run(program, tmp_path, *server.client_urls)
     assert left(server) == expected
+
+
+@pytest.mark.long
+def test_loop_that_ends_with_its_client_open_interrupts_the_job_without_an_error(server, tmp_path):
+    program = f"""{PROGRAM}
+import logging
+logging.disable(logging.WARNING)
+
+async def forever(_job):
+    began.set()
+    await asyncio.sleep(600)
+
+async def main():
+    (await trimaran.connect(sys.argv[1])).work_queue("q").consume(forever)
+    await asyncio.to_thread(began.wait)
+
+asyncio.run(main())
+"""
+    assert (run(program, tmp_path, *server.client_urls), left(server)) == ([], ["attempts", "jobs", "jobs"])

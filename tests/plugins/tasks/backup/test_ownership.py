@@ -215,8 +215,10 @@ def test_worker_does_not_join_a_script_that_has_started_empty_beside_the_backup(
     with open_store_blocking("first", backup_url="backup"):
         open_store_blocking("first", **AUTO).close()
     with open_store_blocking("second", backup_url="backup"):
-        with pytest.raises(trimaran.StoreConflictError, match="has had no effect"):
-            open_store_blocking("second", **AUTO)
+        os.symlink("backup", "link")
+        for url in ("backup", "link"):
+            with pytest.raises(trimaran.StoreConflictError, match="has had no effect"):
+                open_store_blocking("second", **AUTO | {"backup_url": url})
         open_store_blocking("second", **AUTO | {"backup_url": "its-own"}).close()
 
 
