@@ -98,7 +98,8 @@ def _was_not_restored(plan: Plan, running: Terms, facts: Facts) -> bool:
     if BACKUP not in running.protections():
         return not facts.has_data or is_unrelated_to_backup(plan.data_dir)
     urls = [each.settings.get("tasks.backup.url", "") for each in (plan.terms, running)]
-    if len({os.path.realpath(url) if os.path.isabs(url) else url.rstrip("'/") for url in urls}) > 1:
+    # A remote URL is hashed, so it may be another spelling of the same place.
+    if all(map(os.path.isabs, urls)) and len(set(map(os.path.realpath, urls))) > 1:
         return False
     from trimaran_backup.tenure import read_tenure  # its package loads the plugin system
 
