@@ -138,6 +138,10 @@ class Owner(timeouts.HasTimeout, Protocol):
     def detached_calls(self) -> DetachedCalls | None: ...
 
 
+def workers_of(backend: Owner) -> Workers:
+    return calls.workers if (calls := backend.detached_calls) else Workers()
+
+
 class _Task(Detachment, Generic[T]):
     """A detached call. Its states, in order: running, `responded`, taken or abandoned by its caller, `ended` after any undo."""
 

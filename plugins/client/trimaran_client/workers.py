@@ -105,10 +105,12 @@ class Workers:
             LOG.warning("%s has not finished in time (stop_timeout_s), and will be delivered again", work.what)
 
     def _blocks(self) -> list[Work]:
-        own = [work for work in in_progress().all() if work.owner is self and work.doer.loop == running_loop()]
         ended = [] if (main := threading.main_thread()).is_alive() else [main]
         skipped = *ended, *self._places.copy(), *self.closers, anyio.get_current_task().coro
-        return [work for work in own if work.doer.identity not in skipped]
+        return [work for work in in_progress().all() if self._owns(work) and work.doer.identity not in skipped]
+
+    def _owns(self, work: Work) -> bool:
+        return work.owner is self and work.doer.loop == running_loop()
 
     async def finish(self, *, wait: bool) -> None:
         """Waits without a limit for a periodic function that does not stop, because its lock ends with the client."""
@@ -117,7 +119,7 @@ class Workers:
                 await self.drain()
         finally:
             for key, work in in_progress().work.copy().items():
-                if work.owner is self and work.doer.loop == running_loop():
+                if self._owns(work):
                     in_progress().work.pop(key, None)
             if self._places:
                 await wait_uninterrupted(self._interrupt)

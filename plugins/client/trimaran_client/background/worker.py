@@ -20,6 +20,7 @@ from trimaran.api.errors import ApiError, NoSpace, PermissionDenied
 from trimaran_client.backend import Backend
 from trimaran_client.background.calling import JobFunction
 from trimaran_client.closed import ClientClosed, running_loop
+from trimaran_client.detached import workers_of
 from trimaran_client.in_progress import Doer, in_progress
 from trimaran_client.leasing import LeaseLost
 from trimaran_client.locks.claim import Claim
@@ -27,7 +28,7 @@ from trimaran_client.log_relay import LOG
 from trimaran_client.outage import RETRY_S, is_closed, is_outage
 from trimaran_client.tasks import Stage, spawn
 from trimaran_client.wall_clock import CLOCK_POLL_S
-from trimaran_client.workers import CURRENT_WORKER, Workers, drain_limit_s
+from trimaran_client.workers import CURRENT_WORKER, drain_limit_s
 
 T = TypeVar("T")
 
@@ -52,7 +53,7 @@ class BaseWorker(ABC):
         self._logged = ""
         self.ended = anyio.Event()
         spawn(self._work, Context(), self.interrupt, stage=Stage.FIRST)
-        self.workers = calls.workers if (calls := backend.detached_calls) else Workers()
+        self.workers = workers_of(backend)
         self.workers.add(self)
 
     @abstractmethod

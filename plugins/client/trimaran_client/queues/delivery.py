@@ -23,7 +23,7 @@ import anyio.lowlevel
 from trimaran.api.errors import ApiError, LeaseNotFound
 from trimaran_client.backend import Backend
 from trimaran_client.closed import running_loop
-from trimaran_client.detached import Missed, clean_up, start_clean_up, try_in_place
+from trimaran_client.detached import Missed, clean_up, start_clean_up, try_in_place, workers_of
 from trimaran_client.in_progress import Doer, Work, in_progress
 from trimaran_client.lifetime import Lifetime
 from trimaran_client.locks.block import ClaimBlock
@@ -41,7 +41,7 @@ from trimaran_client.timeouts import CLEAN_UP_S, GRACE_S, left_s, shared_deadlin
 from trimaran_client.values import EventKind, RangePage, WatchCompacted
 from trimaran_client.wall_clock import CLOCK_POLL_S, CLOCK_SKEW_S
 from trimaran_client.watching import outlasting
-from trimaran_client.workers import Workers, drain_limit_s
+from trimaran_client.workers import drain_limit_s
 
 #: A consumer that has lost the race for the oldest job chooses among this many, so that the losers rarely collide again.
 _CANDIDATES: Final = 32
@@ -84,7 +84,7 @@ class Delivery(ClaimBlock[Job]):
         self._keys = keys
         self._name = keys.all[:-1].decode(errors="backslashreplace")
         self._policy, self._stop_timeout_s, self._doer = policy, stop_timeout_s, doer
-        self._workers = calls.workers if (calls := client.backend.detached_calls) else Workers()
+        self._workers = workers_of(client.backend)
         #: A take that gets no job leaves its pause here for the next.
         self._pauses_s = pauses_s
         self._pause_s = 0.0
