@@ -32,6 +32,16 @@ async def check_recipes(one, other):
     assert (await one.get("app/result")).value == JOB
     assert await recipes.WorkQueue(one, "app/queue").count() == 0
 
+    async def forward(job):
+        await one.queue("app/consumed").enqueue(job.value)
+
+    for worker, producer in ((one, other), (other, one)):
+        consumer = recipes.WorkQueue(worker, "app/queue").consume(forward)
+        await recipes.WorkQueue(producer, "app/queue").enqueue(JOB)
+        assert await producer.queue("app/consumed").dequeue() == JOB
+        await consumer.stop()
+        assert await recipes.WorkQueue(producer, "app/queue").count() == 0
+
     async with one.lock("app/lock", label="one"):
         assert (await other.lock("app/lock").holder()).label == "one"
 
