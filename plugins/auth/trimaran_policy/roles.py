@@ -29,7 +29,7 @@ class Rule(NamedTuple):
 
 
 class Role(NamedTuple):
-    """`allow` and `deny` are the rules on keys. `denies_admin` is the rule `{ admin = true }` in the file's `deny`."""
+    """A policy's role. `allow` and `deny` are its rules on keys; `denies_admin` is `{ admin = true }` in `deny`."""
 
     name: str
     users: list[str]

@@ -30,7 +30,7 @@ class OwnLoop:
         self._process_id = os.getpid()
 
     def check(self) -> None:
-        """Raises RuntimeError in any other loop, where the connections would hang intermittently."""
+        """Raise RuntimeError in any other loop or process, where the connections would hang intermittently."""
         if running_loop() != self._loop or os.getpid() != self._process_id:
             raise RuntimeError(
                 "the client belongs to another event loop: open one in each loop, or use connect_blocking"

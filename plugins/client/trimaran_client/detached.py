@@ -53,7 +53,7 @@ class Detachment:
     is_abandoned = False
 
     def check(self) -> None:
-        """Call this before a request is sent."""
+        """Raise Abandoned if the caller has left. Call this before a request is sent."""
         if self.is_abandoned:
             raise Abandoned
 
@@ -72,7 +72,7 @@ _GRACE: Final = ContextVar("GRACE", default=(-inf, -inf))
 
 
 def undo_if_missed(undo: Callable[[], Awaitable[object]]) -> None:
-    """Call this before returning what was acquired. `undo` runs in a cancelled scope, so it must use `clean_up`."""
+    """Register `undo` before returning what was acquired. It runs in a cancelled scope, so it must use `clean_up`."""
     if (clean_ups := IF_MISSED.get()) is not None:
         clean_ups.append(undo)
 
@@ -187,8 +187,9 @@ class _Task(Detachment, Generic[T]):
         self._decided.set()
 
     async def wait_shielded(self, timeout_s: float, *, is_interrupted: bool = False) -> bool:
-        """Whether it has responded in time. A cancelled scope shortens the wait to the grace period, and is not raised.
+        """Wait for the response, and return whether it came in time.
 
+        A cancelled scope shortens the wait to the grace period, and is not raised.
         If the wait fails or asyncio cancels the task, the call is abandoned.
         """
         ends_at = anyio.current_time() + (timeout_s + TIMER_SLACK_S if timeout_s else 0)
@@ -295,7 +296,7 @@ def begin_closing(backend: Owner, closer: object) -> None:
 
 
 async def finish_detached(backend: Owner, *, wait: bool = True) -> None:
-    """Call this before a client closes. It is shielded."""
+    """End a client's workers and detached tasks before it closes. Shielded from cancellation."""
     if backend.detached_calls is not None:
         await backend.detached_calls.finish(wait=wait)
 

@@ -43,7 +43,7 @@ class LockFile:
         return True
 
     def is_in_place(self) -> bool:
-        """False once the file or its directory was deleted, moved or replaced."""
+        """Whether the path still names this file: neither it nor its directory was deleted, moved or replaced."""
         with suppress(FileNotFoundError, NotADirectoryError):
             return os.path.samestat(os.stat(self.path), os.fstat(self._descriptor))
         return False
@@ -62,7 +62,7 @@ class LockFile:
 
 
 def _above_standard_streams(descriptor: int) -> int:
-    """A daemon may have closed them. Redirecting one, as the host's launch does, would then release the lock."""
+    """Move a descriptor above 0-2, which a daemon may have closed: a host's launch would redirect and unlock it."""
     if descriptor >= _STANDARD_STREAMS:
         return descriptor
     try:
@@ -72,7 +72,7 @@ def _above_standard_streams(descriptor: int) -> int:
 
 
 def is_locked(path: Path) -> bool:
-    """Concurrent checks do not disturb each other, but one can make a `try_lock` fail."""
+    """Whether the file is locked exclusively. A check disturbs no other check, but can make a `try_lock` fail."""
     try:
         with NO_FORK, LockFile(path, os.open(path, os.O_RDONLY)) as file:
             return not file.try_lock(fcntl.LOCK_SH)

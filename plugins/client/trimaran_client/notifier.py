@@ -6,7 +6,7 @@ import anyio
 
 
 class Notifier:
-    """Not latched: a task must check its condition, and then wait without a checkpoint in between."""
+    """Wakes waiting tasks. Not latched: a task must check its condition, then wait with no checkpoint in between."""
 
     #: Made by the first waiter, so that a notifier without any needs no event loop.
     _event: anyio.Event | None = None

@@ -77,7 +77,7 @@ def shared_deadline(backend: HasTimeout, spent_s: float = 0, *, max_s: float = i
 
 @contextmanager
 def deadline(timeout_s: float, text: str) -> Iterator[None]:
-    """Raises CallTimeout with `text`. An earlier deadline around the block still applies."""
+    """Limit the block's time, and raise CallTimeout with `text`. An earlier deadline around it still applies."""
     ends_at = SYSTEM.monotonic() + timeout_s
     with ending_at(min(ends_at, CALL_DEADLINE.get())), anyio.move_on_after(limit_s(None) + TIMER_SLACK_S) as scope:
         try:

@@ -68,7 +68,7 @@ class Workers:
             )
 
     def may_take(self, doer: Doer) -> bool:
-        """False if the exit has paused it; raises ClientClosed while closing. Work in progress is exempt from both."""
+        """Whether `doer` may take a job: if idle, not while the exit pauses it, and closing raises ClientClosed."""
         is_closing = doer.loop in self._draining
         if not (is_closing or doer.is_paused):
             return True
@@ -113,7 +113,10 @@ class Workers:
         return work.owner is self and work.doer.loop == running_loop()
 
     async def finish(self, *, wait: bool) -> None:
-        """Waits without a limit for a periodic function that does not stop, because its lock ends with the client."""
+        """Stop the workers; with `wait`, drain them first.
+
+        Waits without a limit for a periodic function that does not stop, because its lock ends with the client.
+        """
         try:
             if wait and (self._places or in_progress().work):
                 await self.drain()

@@ -35,7 +35,7 @@ _CHECKING: Final = Client(cast(Any, None))
 
 
 class _Lazy:
-    """`make` returns the real object for the current client."""
+    """A proxy that is resolved on use. `make` returns the real object for the current client."""
 
     #: The instance attributes of the real classes.
     _BORROWED = frozenset(

@@ -28,7 +28,7 @@ _FOR_TESTS: Final = ("admission", "max_request_bytes", "max_txn_ops")
 
 
 class Declaration(NamedTuple):
-    """`identify` opens the store; of the declarations for which it gives the same result, the last counts."""
+    """A declared consumer or periodic job. `identify` opens the store; of those with equal results, the last wins."""
 
     start: Callable[[], object]
     identify: Callable[[], Hashable]

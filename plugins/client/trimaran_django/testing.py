@@ -84,7 +84,7 @@ class _ParallelSuite(runner.ParallelTestSuite):  # type: ignore[misc]
 
 
 class Runner(runner.DiscoverRunner):  # type: ignore[misc]
-    """For `TEST_RUNNER`, or as the base of your own runner."""
+    """A test runner that isolates the store. For `TEST_RUNNER`, or as the base of your own runner."""
 
     parallel_test_suite = _ParallelSuite
 

@@ -66,7 +66,7 @@ def main(
     pending: dict[str, Any] | None = None,
     is_for_guests: bool = False,
 ) -> NoReturn:
-    """`pending` has the terms of a successor."""
+    """Run the background host, and exit the process. `pending` has the terms of a successor."""
     run = RunDirectory(Path(directory))
     HOSTED.add(run.data_dir)
     os.set_inheritable(lock, False)
@@ -214,7 +214,7 @@ class _Host:
         os._exit(1)
 
     def _pause(self, pause_s: float) -> float:
-        """Returns the next pause. A host without clients checks more often, because it is dismissed without a connection."""
+        """Wait, and return the next pause: shorter without clients, as such a host is dismissed without connecting."""
         if not self._disconnected.wait(pause_s):
             return min(2 * pause_s, self._pause_s_max if self._watcher.facts.clients else POLL_S)
         time.sleep(_PAUSE_S_MIN)  # limits the rate of checks

@@ -24,7 +24,10 @@ _ADVICE: Final = "run the command while the store's program has it open with ope
 
 
 def guest_settings(run: RunDirectory) -> Resolved:
-    """Raises OSError, or a StartupError."""
+    """Build the settings for opening a closed store for commands, from its record.
+
+    Raises OSError, or a StartupError.
+    """
     stored = read_format(run.data_dir)
     if len(read_peers(run.data_dir) or ()) > 1:
         raise ConfigError(
@@ -64,7 +67,7 @@ def _is_installed(table: str) -> bool:
 
 
 def closed_store(request: Request) -> str | None:
-    """An admission check. Its name appears in the error."""
+    """Refuse writes that only the store's program could check. This admission check's name appears in the error."""
     if request.puts or request.deletes or request.rpc.endswith(("/LeaseRevoke", "/Compact")):
         return f"the store is closed, and only its program can check this write: {_ADVICE}"
     return None

@@ -34,7 +34,7 @@ _KEYS_MAX: Final = 1_000
 
 
 class _Table:
-    """Raises OSError."""
+    """The table of counters, in memory that is shared with clients. Raises OSError."""
 
     def __init__(self, directory_lock: int) -> None:
         with ExitStack() as stack:
@@ -83,7 +83,7 @@ class Counters:
                             socket.send_fds(client, [FORMAT], table.descriptors)
 
     def _open_table(self) -> _Table | None:
-        """Over PostgreSQL, even a lone member is never `is_current`, because another may have written."""
+        """Create the table if allowed. Over PostgreSQL, no member `is_current`, because another may have written."""
         node = self._node
         if node.data_dir is not None and node.member.is_current and self._is_allowed():
             self._table, self._store = _Table(node.data_dir.fileno()), node.member.store
@@ -103,7 +103,10 @@ class Counters:
         return len(member.machine.members) == 1 and serves and not is_observed(self._node.pipeline)
 
     def _close_unless_allowed(self) -> None:
-        """The end of a turn is soon enough: a new member or a repaired state serves nothing before a later one."""
+        """Close the table if it is no longer allowed, or the store was replaced.
+
+        The end of a turn is soon enough: a new member or a repaired state serves nothing before a later one.
+        """
         if self._table is not None and not (self._store is self._node.member.store and self._is_allowed()):
             self._close_table()
 

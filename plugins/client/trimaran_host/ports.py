@@ -24,7 +24,7 @@ def record_ports(run: RunDirectory, config: NodeConfig) -> None:
 
 
 def check_new_ports(run: RunDirectory, config: NodeConfig, running: Terms) -> None:
-    """Raises FrontendError."""
+    """Check that the ports which the running host does not hold can be bound. Raises FrontendError."""
     try:
         held = None if earlier.is_0_5(running.version) else list(json.loads((run.path / _FILE).read_text()))
     except (OSError, ValueError, TypeError):

@@ -71,7 +71,7 @@ async def _downgrade(node: trimaran.node.Node, request: DowngradeRequest) -> Non
 
 
 async def finish_downgrade(node: trimaran.node.Node) -> None:
-    """The older release may open the store next."""
+    """Wait a limited time for a lone member's downgrade to finish, as the older release may open the store next."""
     member = cast(Node, node).member
     with trio.move_on_after(_DOWNGRADE_S):
         while member.is_alone and member.machine.version.target not in (None, member.storage_version):  # noqa: ASYNC110

@@ -30,7 +30,7 @@ _REMOVAL_S: Final = 1.0
 
 
 def mark_earlier_backup(data_dir: Path) -> None:
-    """Call this before the start, which reports a store that still counts as unrelated to its backup."""
+    """Add the backup mark that an older server omitted, before the start reports the store as unrelated to it."""
     with suppress(OSError, StartupError):
         left = RunDirectory(data_dir).read_terms() if is_unrelated_to_backup(data_dir) else None
         if left and left.is_server and omits_backup_mark(left.version, left.settings):
@@ -39,7 +39,7 @@ def mark_earlier_backup(data_dir: Path) -> None:
 
 @asynccontextmanager
 async def sharing_as_server(node: Node, settings: Mapping[str, Any]) -> AsyncIterator[None]:
-    """The server also runs if this fails. It creates no directory that it does not otherwise need."""
+    """Share a server's store through its directory, without creating that. The server also runs if this fails."""
     run = RunDirectory(node.config.data_dir.absolute())
     if not (is_open_here(run.data_dir) or (node.status().storage is None and run.data_dir.is_dir())):
         yield
@@ -54,7 +54,7 @@ async def sharing_as_server(node: Node, settings: Mapping[str, Any]) -> AsyncIte
 
 
 async def _share_until(node: Node, run: RunDirectory, terms: Terms, started: trio.Event, stopping: trio.Event) -> None:
-    """Begins again if the run directory is removed, unless the data directory has gone with it."""
+    """Share the store until `stopping`. Starts over if the run directory is removed, but not the data directory."""
     try:
         directory = run.data_dir.stat()
         while not stopping.is_set() and os.path.samestat(run.data_dir.stat(), directory):

@@ -40,7 +40,7 @@ _PATIENCE_S: Final = 2.0
 async def sharing(
     node: Node, run: RunDirectory, lock: LockFile, *, is_programs_own: bool, on_departure: Callable[[], None]
 ) -> AsyncIterator[EtcdFrontend]:
-    """`lock` is the locked `host.lock`. Entering raises OSError, or a StartupError.
+    """Serve the run directory's clients. `lock` is the held `host.lock`. Entering raises OSError or StartupError.
 
     If the node `is_programs_own`, it listens at once, and callers without credentials count as its embedding program.
     """
@@ -125,7 +125,7 @@ async def _listen_on_request(run: RunDirectory, lock: LockFile, listen: Callable
 
 
 async def _notice_departures(run: RunDirectory, known: set[Path], on_departure: Callable[[], None]) -> None:
-    """A container's host dies with its main process, so a client that leaves may be the last warning."""
+    """Report when a client leaves. That may be the last warning: a container's host dies with its main process."""
 
     def has_departed() -> bool:
         known.update(present := run.client_files())
@@ -142,7 +142,7 @@ async def _sweep_when_due(node: Node, run: RunDirectory, lock: LockFile) -> None
 
 
 async def _sweep(node: Node, run: RunDirectory, lock: LockFile) -> None:
-    """A dead client's file stays until its leases are gone, if necessary for the next host."""
+    """Revoke dead clients' leases, and only then delete their files, so that the next host can finish the job."""
 
     def find_dead() -> dict[Path, list[int]]:
         return {path: leases_of(path) for path in run.dead_clients()} if lock.is_in_place() else {}
@@ -157,7 +157,7 @@ async def _sweep(node: Node, run: RunDirectory, lock: LockFile) -> None:
 
 
 class _MembersCall(LocalUnaryCall, Internal):
-    """Like an expiry, it is not subject to a policy."""
+    """A call that the member makes itself. Like an expiry, it is not subject to a policy."""
 
     __slots__ = ()
 

@@ -46,7 +46,7 @@ def node_config(
     overrides: Mapping[str, Any] | None = None,
     default_peer_urls: tuple[str, ...] = (DEFAULT_PEER_URL,),
 ) -> NodeConfig:
-    """`flags` are settings by keyword, `overrides` fields of NodeConfig. Raises ConfigError.
+    """Build a NodeConfig from `flags` (settings by keyword) and `overrides` (its fields). Raises ConfigError.
 
     The member listens on `default_peer_urls` if the settings name no peer URLs for it.
     """
@@ -124,7 +124,7 @@ def _check_paths(values: Mapping[str, Any]) -> None:
 
 
 def _check_backup(values: Mapping[str, Any], config: NodeConfig) -> None:
-    """An operator who sets how to back up must not believe that there is a backup."""
+    """Reject backup settings that only seem to protect the data: no URL, or one inside the data directory."""
     url = values["backup_url"]
     is_local = url and "://" not in url
     if is_local and Path(os.path.abspath(os.path.expanduser(url))).is_relative_to(os.path.abspath(config.data_dir)):

@@ -50,7 +50,7 @@ class ConfigFileError(ValueError):
 
 @dataclass
 class ConfigFile:
-    """`values` and `lines` are keyed by flag name. `unsupported` lists the etcd settings that trimaran lacks."""
+    """A parsed file. `values` and `lines` are keyed by flag name; `unsupported` has etcd settings trimaran lacks."""
 
     path: Path
     is_etcds: bool = False
@@ -181,7 +181,7 @@ def _tables(place: str, tables: Any) -> dict[str, dict[str, Any]]:
 
 
 def _parsed(text: str) -> dict[str, Any]:
-    """Allows `storage = "lmdb"` alongside `[storage.lmdb]`, which TOML does not."""
+    """Parse TOML, but allow `storage = "lmdb"` alongside `[storage.lmdb]`, which TOML does not."""
     try:
         return tomllib.loads(text)
     except tomllib.TOMLDecodeError as error:

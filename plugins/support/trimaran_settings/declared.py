@@ -20,7 +20,7 @@ _KINDS: Final = {kind.name: kind for kind in KINDS}
 
 
 class DeclaredOptions:
-    """It imports a plugin only when asked about it. To save time, it skips built-in ones, whose secrets are all guessed."""
+    """Looks up plugins' option fields, importing on demand. For speed, skips built-ins, whose secrets are guessed."""
 
     def __init__(self, config: NodeConfig, *, skips_built_in: bool = True) -> None:
         self._config, self._skips_built_in = config, skips_built_in
@@ -44,7 +44,7 @@ class DeclaredOptions:
         return None
 
     def is_secret(self, table: str, option: str) -> bool | None:
-        """None if the field does not say."""
+        """Whether the option is declared secret; None if its field does not say."""
         return field.is_secret if (field := self.field(table, option)) else None
 
     def is_named_as_path(self, table: str, option: str, value: Any) -> bool:
@@ -60,7 +60,7 @@ class DeclaredOptions:
         return each_path(value, [], anchor) if is_path else value
 
     def shown(self, table: str, option: str, value: Any) -> Any:
-        """A reference is not a secret."""
+        """Return the value with its secrets hidden. A reference is not a secret."""
         if reference_in(value):
             return value
         is_secret = self.is_secret(table, option)

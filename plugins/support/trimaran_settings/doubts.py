@@ -24,7 +24,7 @@ _LITERAL: Final = "has a variable that was not expanded, and is used as written"
 def doubts(
     values: Mapping[str, Any], file: ConfigFile | None, keywords: Mapping[str, Any], config: NodeConfig
 ) -> Iterator[str]:
-    """`values` are the parsed settings, and `keywords` those that a program has passed, as it passed them."""
+    """Yield warnings about likely mistakes. `values` are parsed settings; `keywords` are as a program passed them."""
     if file is not None and (misplaced := file.misplaced(values.get("data_dir"))):
         yield misplaced
     yield from file.repeated.values() if file else ()

@@ -23,7 +23,10 @@ _FIELD_KEYWORDS: Final = sorted(PYTHON_ONLY - {"config_file", "plugin_options"})
 
 
 class Resolved(NamedTuple):
-    """`values` has every setting. `ignored` describes those of etcd's that have no effect here."""
+    """The result of `resolve`.
+
+    `values` has every setting. `ignored` describes those of etcd's that have no effect here.
+    """
 
     config: NodeConfig
     values: Mapping[str, Any]
@@ -57,8 +60,9 @@ def _merged(keywords: Mapping[str, Any]) -> tuple[dict[str, Any], ConfigFile]:
 
 
 def resolve(keywords: Mapping[str, Any], *, may_name_code: bool = True) -> Resolved:
-    """Raises ConfigError for an invalid value, PluginError for a plugin's file, and TypeError for an unknown keyword.
+    """Turn keywords, and the file that they name, into a node's configuration.
 
+    Raises ConfigError for an invalid value, PluginError for a plugin's file, and TypeError for an unknown keyword.
     `may_name_code` must be False for settings that are not the caller's own.
     """
     check_names(keywords)

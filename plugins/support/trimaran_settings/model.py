@@ -93,7 +93,7 @@ _FRONTEND: Final = Option("frontend.etcd")
 
 
 class Help(NamedTuple):
-    """`default` is written as for a flag; None means that the setting is not set. `shown` replaces it in the help."""
+    """A setting's help text. `default` is written as for a flag (None: not set); `shown` replaces it in the help."""
 
     text: str
     default: Any = DERIVED
@@ -595,7 +595,7 @@ class NodeSettings(_PythonOnly, total=False):
 
 
 class Setting(NamedTuple):
-    """`name` is the keyword, `key` the same with dashes. Without a `target`, other code reads the value by its name."""
+    """One setting. `name` is the keyword, `key` the same with dashes. Without a `target`, code reads it by name."""
 
     name: str
     syntax: Syntax

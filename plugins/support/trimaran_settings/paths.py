@@ -37,7 +37,7 @@ _STREAMS: Final = ("default", "stderr", "stdout", "systemd/journal")
 
 
 def with_absolute_paths(given: Mapping[str, Any], config: NodeConfig) -> dict[str, Any]:
-    """`given` are the keywords that `config` was made from, with `plugin_options` and without a file."""
+    """Make the paths absolute in `given`: the keywords behind `config`, with `plugin_options` and without a file."""
     values, found = complete(given), dict(given)
     for name in filter(values.get, given):
         if name == "backup_url" or SETTINGS[name].syntax in (syntax.FILE, syntax.DIRECTORY):
@@ -80,7 +80,7 @@ def _option_settings(tables: PluginOptions, values: Mapping[str, Any], config: N
 
 
 def absolute_options(tables: PluginOptions, config: NodeConfig, plugins: Plugins) -> PluginOptions:
-    """Imports only the plugins that have an option which could be a relative path."""
+    """Make the paths in plugins' options absolute. Imports only plugins with an option that could be relative."""
 
     def absolute(table: str, name: str, value: Any) -> Any:
         if table.startswith("frontend.") and name in _LISTEN_URLS:
@@ -104,6 +104,6 @@ def _sockets(urls: Any) -> Any:
 
 
 def _absolute(location: str | Path) -> str:
-    """A URL or a typing error is left for its reader."""
+    """Make a path absolute. A URL or a typing error is left for its reader."""
     text = expand_home(location)
     return text if path_mistake(text) or os.path.isabs(text) else joined(os.getcwd(), text)

@@ -24,7 +24,7 @@ _PEER_FLAGS: Final = {
 
 
 def ignored_certificates(config: NodeConfig) -> list[str]:
-    """One line for each such listener."""
+    """Describe the listeners that ignore their certificate settings, one line each."""
     frontend = config.plugin_options.get("frontend.etcd", {})
     client = asdict(config.client_tls) | {"auto_tls": config.auto_tls}
     client |= {name: frontend.get(name) for name in _CLIENT_RULES}
@@ -36,7 +36,7 @@ def ignored_certificates(config: NodeConfig) -> list[str]:
 
 
 def _urls(option: object) -> list[str]:
-    """The option has not been validated yet."""
+    """List the URLs in an option that has not been validated yet."""
     if isinstance(option, str):
         return [url.strip() for url in option.split(",")]
     return list(map(str, option)) if isinstance(option, list | tuple) else []

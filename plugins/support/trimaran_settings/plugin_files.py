@@ -43,7 +43,7 @@ def _version(code: bytes) -> str:
 
 @dataclass(frozen=True)
 class PluginFile:
-    """It keeps the code, so that a shared store's host runs the version that its program has read."""
+    """A plugin given as a file. It keeps the code, so a shared store's host runs the version its program has read."""
 
     location: str
     code: bytes = field(repr=False)
@@ -75,7 +75,7 @@ class PluginFile:
 
 
 class PluginModule:
-    """A shared store's host imports it by its name, or else from its file."""
+    """A plugin given as a module. A shared store's host imports it by its name, or else from its file."""
 
     def __init__(self, module: ModuleType | str) -> None:
         self._module = import_module(module) if isinstance(module, str) else module
@@ -103,7 +103,7 @@ def _is_on_path(name: str, location: str) -> bool:
 
 
 def identified(settings: Mapping[str, Any]) -> dict[str, Any]:
-    """`settings` are keywords. Options that follow a file in `auth_token` move to `plugin_options`. Raises PluginError."""
+    """Apply `identify` to keywords. Options after a file in `auth_token` go to `plugin_options`. Raises PluginError."""
     found = dict(settings)
     for setting in PLUGIN_KINDS.keys() & {name for name, value in settings.items() if value is not None}:
         try:
@@ -154,7 +154,7 @@ def identify(kind: str, plugin: Any) -> Any:
 
 
 def _is_path(kind: str, text: str) -> bool:
-    """The options that follow the name of a token plugin may contain anything."""
+    """Whether `text` names a file. The options that follow the name of a token plugin may contain anything."""
     has_options = kind == "auth" and "=" in text.partition(",")[2]
     return not has_options and (text.endswith(".py") or "/" in text)
 
@@ -180,7 +180,7 @@ def package_of(kind: str, name: str) -> tuple[str, str] | None:
 
 @cache
 def _metadata(package: Distribution) -> tuple[str, str]:
-    """Each access of `metadata` parses the whole file."""
+    """Read a package's name and version with one access of `metadata`, because each parses the whole file."""
     metadata = package.metadata
     return metadata["Name"], metadata["Version"]
 

@@ -23,7 +23,7 @@ _PATH_OPTION: Final = re.compile(r"(.*[-_])?(file|dir|directory|path)")
 
 
 def checked_tables(options: Any) -> PluginOptions:
-    """Raises ConfigError for another shape than {"KIND.NAME": {option: value}}."""
+    """Return `options` if they have the shape {"KIND.NAME": {option: value}}; otherwise raise ConfigError."""
     example = 'write {"storage.lmdb": {"option": value}}, or [plugins.storage.lmdb] in a file'
     if not isinstance(options, Mapping):
         raise ConfigError(f"the options of plugins must be a mapping, not a {type(options).__name__}: {example}")
@@ -70,7 +70,7 @@ def with_order_options(options: PluginOptions, order: Any, given: Any) -> Plugin
 
 
 def each_option(options: PluginOptions, change: Callable[[str, str, Any], Any]) -> PluginOptions:
-    """`change` gets a table's name, an option's name and its value, and returns the new value."""
+    """Return the options with each value replaced by `change(table, name, value)`."""
     return {
         table: {name: change(table, name, value) for name, value in values.items()} for table, values in options.items()
     }

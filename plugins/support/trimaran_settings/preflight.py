@@ -110,6 +110,6 @@ def _check_frontends(config: NodeConfig, plugins: Plugins) -> None:
 
 
 def _trial_urls(frontend: Selected) -> list[str]:
-    """The member may be running, so schemes and certificates are tried on a free port."""
+    """Return URLs that try the frontend's schemes and certificates on a free port, as the member may be running."""
     schemes = {url.partition(":")[0].replace("unixs", "https") for url in frontend.urls} - {"unix", "http"}
     return [f"{scheme}://127.0.0.1:0" for scheme in sorted(schemes)]

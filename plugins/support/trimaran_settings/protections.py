@@ -39,7 +39,7 @@ def named(setting: str, plugins: Iterable[Any]) -> dict[str, Any]:
 
 
 def name_of(plugin: Any) -> str:
-    """A function's name has its module, so it differs from that of any installed plugin."""
+    """Name a plugin. A function's name has its module, so it differs from that of any installed plugin."""
     if isinstance(plugin, str) or hasattr(plugin, "api_version") or hasattr(plugin, "runs_on"):
         return str(getattr(plugin, "name", plugin))
     for wrapper_field in ("authorize", "admit", "record", "func"):

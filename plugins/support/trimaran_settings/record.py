@@ -42,7 +42,7 @@ _OUTDATED: Final = b"!"
 
 
 class Record(NamedTuple):
-    """`settings` are keywords of `open_node`. The `incomplete` ones lack a plugin that could not be recorded."""
+    """A store's recorded keywords of `open_node`. The `incomplete` ones lack a plugin that could not be recorded."""
 
     settings: dict[str, Any]
     incomplete: list[str]
@@ -81,7 +81,7 @@ def make_record(given: Mapping[str, Any], options: PluginOptions, *, has_network
 
 
 def selected_protections(config: NodeConfig) -> list[str]:
-    """Includes all observers, because only an open one says whether it is required."""
+    """List the protections in `config`, with all observers, because only an open one says whether it is required."""
     names = [name for setting in protections.SETTINGS for name in named(setting, listed(getattr(config, setting)))]
     options = config.plugin_options.get("tasks.backup", {})
     has_key = bool(options.get("key_file") or options.get("key-file"))
@@ -113,7 +113,7 @@ def _encoded(value: Any) -> bytes:
 
 
 def _path(data_dir: Path) -> Path:
-    """A member without stores of its own, as over PostgreSQL, leaves its data directory unused."""
+    """Locate the record. A member without stores of its own, as over PostgreSQL, leaves its data directory unused."""
     return data_dir / FILE if is_used(data_dir) else data_dir / "trimaran.run" / FILE
 
 
@@ -135,7 +135,7 @@ def write_record(config: NodeConfig, protecting: list[str], lacking: list[str]) 
 
 
 def _carry_over(earlier: Record, record: Record, lacking: Collection[str]) -> None:
-    """The plugins keep their order, on which the decisions of authorizers depend."""
+    """Copy the `lacking` protections from `earlier` to `record`, keeping their order, on which authorizers depend."""
     for setting in {setting for setting, _ in map(selection_of, lacking)} & protections.SETTINGS.keys():
         own = record.listed(setting)
         kept = [each for name, each in named(setting, earlier.listed(setting)).items() if name in lacking]
@@ -162,7 +162,7 @@ def without(record: Record, names: Collection[str]) -> Record:
 
 
 def forget(data_dir: Path, names: Collection[str]) -> None:
-    """Raises ConfigError, or OSError."""
+    """Remove these protections from the store's record. Raises ConfigError, or OSError."""
     if record := read_record(data_dir):
         record = without(record, names).with_protections([name for name in record.protections if name not in names])
         replace_file(_path(data_dir), _encoded(record._asdict()), like=_path(data_dir))
@@ -187,7 +187,7 @@ def void_record(data_dir: Path) -> None:
 
 
 def read_record(data_dir: Path) -> Record | None:
-    """None if there is none. Raises ConfigError."""
+    """Read the store's recorded settings; None if there are none. Raises ConfigError."""
     return _read(data_dir, may_be_outdated=False)
 
 
@@ -217,14 +217,14 @@ def _read(data_dir: Path, *, may_be_outdated: bool) -> Record | None:
 
 
 def _check_harmless(settings: Mapping[str, Any]) -> None:
-    """The directory may come from elsewhere, so its record must not make a command read other files or variables."""
+    """Reject a record that could make a command read other files or variables: it may come from elsewhere."""
     values = (value for table in settings.get("plugin_options", {}).values() for value in table.values())
     if settings.keys() - _KEYS or any(map(reference_in, values)):
         raise ValueError("it has a setting that is never recorded")
 
 
 def _implied_protections(record: Record) -> list[str]:
-    """A record of release 0.6 names no Python object, and does not say which observers are required."""
+    """Infer the protections of a 0.6 record, which names no Python object, nor which observers are required."""
     names = [name for setting in protections.SETTINGS for name in named(setting, record.listed(setting))]
     unnamed = [f"{each}=unnamed" for each in record.incomplete if each in protections.SETTINGS and each != "observers"]
     return [*names, *unnamed, BACKUP]

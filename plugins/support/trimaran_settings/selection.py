@@ -36,7 +36,7 @@ _KEY_ADVICE: Final = "create a key with `trimaran encryption add-key FILE`, and 
 
 
 class OptionsReport(NamedTuple):
-    """One line for each problem.
+    """The problems that `check_options` has found, one line each.
 
     `unused`: settings without effect. `invalid`: errors that `config show` refuses. A member only logs them, because
     it may never need the plugin, and configurations that have always started must keep starting.
@@ -90,7 +90,7 @@ def check_options(config: NodeConfig, plugins: Plugins) -> OptionsReport:
 
 
 def _check_backup_key(config: NodeConfig, plugins: Plugins) -> str:
-    """Wrappers do not apply to the backup. Returns a warning, if there is reason for one."""
+    """Refuse a plain backup if a wrapper encrypts; return a warning if one might. Backups bypass the wrappers."""
     wrappers = encrypting_wrappers(config, plugins) if has_plain_backup(config) else []
     for each in wrappers:
         if each.encrypts and each.name != "encrypted":  # that one reports its missing key itself
@@ -100,7 +100,7 @@ def _check_backup_key(config: NodeConfig, plugins: Plugins) -> str:
 
 
 def _check_certificate_rules(config: NodeConfig) -> None:
-    """Another frontend gets the certificates but not these rules, so it would accept a revoked certificate."""
+    """Refuse certificate rules if another frontend uses TLS: it lacks them, so would accept a revoked certificate."""
     rules = [name for name in _PROTECTING_OPTIONS if config.plugin_options.get("frontend.etcd", {}).get(name)]
     for each in selected_frontends(config):
         if rules and each.name != "etcd" and not all(url.startswith(WITHOUT_TLS) for url in each.urls):

@@ -28,7 +28,7 @@ _BOOLEANS: Final = {
 
 
 class Syntax(NamedTuple):
-    """`name` is shown in the help. A `repeated` flag can be given several times.
+    """How a setting is parsed. `name` is shown in the help. A `repeated` flag can be given several times.
 
     `format` writes the value of a NodeConfig field as it would be given to the flag.
     """
@@ -94,7 +94,7 @@ def _duration(value: Any) -> float:
 
 
 def _long_duration(value: Any) -> float:
-    """A separate syntax only because a number is seconds in etcd's files too, rather than nanoseconds."""
+    """Parse a duration. A separate syntax only because a number is seconds, not nanoseconds, in etcd's files too."""
     return _duration(value)
 
 
@@ -152,7 +152,7 @@ def _plugins(value: Any) -> tuple[Any, ...]:
 
 
 def _one_or_more_plugins(value: Any) -> Any:
-    """A single plugin is not put in a tuple."""
+    """Parse like `_plugins`, but return a single plugin without a tuple."""
     plugins = _plugins(value)
     return plugins[0] if len(plugins) == 1 else plugins
 
@@ -192,7 +192,7 @@ def _choice_name(value: Any) -> str:
 
 
 def choice(*choices: str, empty: str | None = None) -> Syntax:
-    """`empty` is the meaning of an empty value, for the settings for which etcd accepts one."""
+    """Make a syntax for one of `choices`. `empty` is the meaning of an empty value, where etcd accepts one."""
 
     def parse(value: Any) -> str:
         text = _choice_name(value)

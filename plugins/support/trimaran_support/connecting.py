@@ -32,7 +32,7 @@ async def connect_any(
     open_socket: OpenSocket = socket.socket,
     task_group: Callable[[], AbstractAsyncContextManager[Any]] = anyio.create_task_group,
 ) -> socket.socket:
-    """Raises DialFailed. `task_group` opens the object whose `start_soon` runs the concurrent attempts."""
+    """Connect to the first address that accepts, running concurrent attempts in `task_group()`. Raises DialFailed."""
     if len(addresses) == 1:
         try:
             return await connect(*addresses[0], open_socket)

@@ -55,8 +55,9 @@ class Link(IntEnum):
 
 
 class Query(NamedTuple):
-    """A read waits for `wait_s`, unless many entries have accumulated, but only for `linger_s` after a new revision.
+    """A request for the log after a point.
 
+    A read waits for `wait_s`, unless many entries have accumulated, but only for `linger_s` after a new revision.
     With `is_local` it needs no quorum: it returns what this member has applied, and the member's own point may be outdated.
     """
 
@@ -76,7 +77,7 @@ class Query(NamedTuple):
 
 
 class Report(NamedTuple):
-    """`reached` is the point after the entries or the state that follow. Without entries, it is the member's own."""
+    """A response's header. `reached` is the point after the entries or state that follow, or else the member's own."""
 
     reached: Point
     cluster_id: int

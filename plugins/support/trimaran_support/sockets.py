@@ -139,7 +139,7 @@ class SocketTransport:
                 os.unlink(self._files.pop())
 
     def _path_of(self, url: str) -> str:
-        """An embedding program may change its working directory."""
+        """Resolve a socket's path against a fixed directory: an embedding program may change its working directory."""
         return joined(self._directory, path_of(url))
 
     def _bind_file(self, url: str) -> None:
@@ -292,7 +292,7 @@ def ipv6_ports(urls: Iterable[str]) -> set[int]:
 
 
 def _bind_any_ipv6(url: str, port: int) -> list[socket.socket]:
-    """Empty if the system has no IPv6."""
+    """Listen on all IPv6 addresses. Returns no socket if the system has no IPv6."""
     try:
         return [_listen(socket.AF_INET6, socket.SOCK_STREAM, 0, ("::", port), ipv6_only=True)]
     except OSError as error:

@@ -51,7 +51,7 @@ def beside(data_dir: Path, old_name: str) -> Iterator[tuple[Path, Path | None]]:
 
 
 def finish_swap(data_dir: Path) -> Path | None:
-    """Returns where the old store is now, if it is kept. Also raises StorageError if a node has the directory open."""
+    """Finish a pending swap; return the old store's path, if kept. Also raises StorageError if a node has it open."""
     if not (data_dir / _FOLDER).exists():
         return None
     with open_data_dir(data_dir, tighten=False) as held:

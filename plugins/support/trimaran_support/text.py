@@ -29,7 +29,7 @@ def without_bom(content: bytes) -> bytes:
 
 
 def text_of(content: bytes) -> str:
-    """Raises NotTextError."""
+    """Decode UTF-8, or UTF-16 with a byte-order mark. Raises NotTextError."""
     encoding = "utf-16" if is_utf16(content) else "utf-8-sig"
     try:
         text = content.decode(encoding)

@@ -31,7 +31,7 @@ from trimaran_tools.stored_state import Replay, ReplayError, member_count
 def read_closed_store(
     source: Path, plugin_options: Mapping[str, Mapping[str, Any]], plugins: Plugins | None = None
 ) -> Iterator[ReadState]:
-    """Blocks. Raises RestoreError, StorageError, PluginError, OSError."""
+    """Read a closed store's state from a copy. Blocks. Raises RestoreError, StorageError, PluginError, OSError."""
     claimed, plugins = read_format(source), plugins or Plugins()
     with temporary_folder() as folder, ExitStack() as stack:
         config = NodeConfig(
@@ -63,7 +63,7 @@ def read_closed_store(
 
 
 def _apply_log(log: LogContents, state: StateStore, source: Path) -> None:
-    """A lone member would commit its whole log at its next start."""
+    """Apply the rest of the log to the state, as a lone member would commit all of it at its next start."""
     replay = Replay(state)
     last_index = log.start_index + len(log.entries)
     if not member_count(state) or not log.start_index <= replay.applied_index <= last_index:

@@ -48,7 +48,10 @@ def reserve_for_restore(log: SharedLog) -> None:
 
 
 def fill_log(log: SharedLog, config: NodeConfig, plugins: Plugins) -> None:
-    """Blocks. No member may use `config.data_dir`. Raises StorageError, SharedLogError, AwayError, PluginError."""
+    """Save the data directory's state as the shared log's first snapshot.
+
+    Blocks. No member may use `config.data_dir`. Raises StorageError, SharedLogError, AwayError, PluginError.
+    """
     opened = open_directory(config, plugins)
     try:
         snapshot = opened.state.snapshot()

@@ -37,7 +37,7 @@ def pipeline_of(member: Member) -> Pipeline:
 
 
 def served(member: Member, call: Call) -> ServedCall:
-    """Raises ApiError for invalid credentials."""
+    """Authenticate a call, and wrap it as a ServedCall. Raises ApiError for invalid credentials."""
     pipeline = pipeline_of(member)
     made = ServedCall(pipeline.access, SPECS[call.path], call, b"")
     made.authorized(pipeline.callers.who(call))

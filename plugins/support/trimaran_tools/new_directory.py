@@ -32,7 +32,7 @@ from trimaran_tools.snapshot_file import RestoreError
 
 
 class NewDirectory:
-    """A context manager. The caller fills `folder`, which is on the target's file system and is removed by `close`.
+    """Stages a data directory. Fill `folder`, on the target's file system; `close` or the block's end removes it.
 
     `target` is absolute; `purpose` is a word for the folder's name. Raises RestoreError if the target is in use,
     StorageError, OSError.

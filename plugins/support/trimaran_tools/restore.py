@@ -63,7 +63,7 @@ class LeftoverError(RestoreError):
 
 
 class StateSource(NamedTuple):
-    """`check` runs before anything is created. `open` gets a folder for temporary files, on the target's disk."""
+    """A state to restore. `check` runs before anything is created; `open` gets a scratch folder on the target disk."""
 
     name: str
     open: Callable[[Path], AbstractContextManager[ReadState]]

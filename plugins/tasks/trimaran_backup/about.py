@@ -11,14 +11,18 @@ from trimaran_backup.names import ABOUT
 
 
 class About(NamedTuple):
-    """`incarnations` are the members' random numbers. They are replicated, so each member can prove that the folder is its own."""
+    """A backup folder's retention and owners.
+
+    `incarnations` are the members' random numbers. They are replicated, so each member can prove that the folder is its
+    own.
+    """
 
     retention_s: float
     incarnations: list[int]
 
 
 def read_about(folder: Destination) -> About | None:
-    """None for a folder of an older release."""
+    """Read the folder's ABOUT note; None for a folder of an older release."""
     found = json.loads(read_note(folder, ABOUT) or b"{}")
     return About(found["retention_s"], found["incarnations"]) if found else None
 

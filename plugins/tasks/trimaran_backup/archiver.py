@@ -38,7 +38,7 @@ _NO_POINT: Final = Point(0, 0, 0, 0)
 
 
 class Archiver:
-    """Raises ArchiveError for an invalid URL, and StorageError for an invalid key file."""
+    """The backup task. Raises ArchiveError for an invalid URL, and StorageError for an invalid key file."""
 
     def __init__(
         self,
@@ -96,7 +96,7 @@ class Archiver:
                     await changes.flush()
 
     async def at_stop(self, client: Client, is_leader: bool) -> None:
-        """Every member archives the writes that it has acknowledged. Only the leader begins a timeline or a snapshot."""
+        """Archive the writes that this member has acknowledged. Only the leader begins a timeline or a snapshot."""
         if self._ownership.is_frozen:
             return
         run = self._new_run(client)
@@ -124,7 +124,7 @@ class Archiver:
                     await Reviews(run).make_up(position)
 
     async def _patiently(self, upload: Callable[[], Awaitable[T]]) -> T:
-        """With `restore`, the directory may end with this process, so a failed upload is repeated."""
+        """Run `upload`. With `restore`, retry a failure, because the directory may end with this process."""
         for pause_s in RETRY_PAUSES_S if self._options.restore else ():
             with suppress(ArchiveError):
                 return await upload()
@@ -132,7 +132,10 @@ class Archiver:
         return await upload()
 
     async def _close(self, run: Run, position: Position) -> None:
-        """A short run may have to claim only now. It cannot wait for a heartbeat, so the date of the last one counts."""
+        """Close a lone member's claim on the archive, unless it is handing over.
+
+        A short run may have to claim only now. It cannot wait for a heartbeat, so the date of the last one counts.
+        """
         if await run.is_alone():
             if not run.ownership.is_current:
                 await keeper.settle(run, position.tip.second)

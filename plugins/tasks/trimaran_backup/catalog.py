@@ -31,7 +31,7 @@ class Finding(NamedTuple):
 
 
 class Catalog:
-    """`now` is the reader's Unix time, as one more clock to compare with.
+    """A timeline's files, and what they can restore. `now` is the reader's Unix time, one more clock to compare.
 
     Attributes:
         files: all that are listed, usable or not.
@@ -64,7 +64,7 @@ class Catalog:
 
     @staticmethod
     def read(folder: Destination, clock: Clock | None = None) -> Catalog:
-        """Blocks."""
+        """Build the catalog from the folder's head and listing. Blocks."""
         head = read_head(folder)  # first, so that the listing has all the files that it covers
         listed = listing(folder)
         cold = {file: Finding(problem) for name, problem in listed.items() if problem for file in _parsed([name])}
@@ -101,7 +101,7 @@ class Catalog:
         return bool(self.ranges) and self.tip is not None and self.ranges[-1].end.index == self.tip.index
 
     def plan(self, target: Target) -> Plan:
-        """Raises ArchiveError if the target cannot be restored."""
+        """Choose the files that restore `target`. Raises ArchiveError if the target cannot be restored."""
         self.check_origin()
         if target == Target():
             self._check_latest()
@@ -160,7 +160,7 @@ class Catalog:
 
     @property
     def has_snapshot(self) -> bool:
-        """Usable or not."""
+        """Whether any snapshot is listed, usable or not."""
         return any(file.kind is FileKind.SNAPSHOT for file in self.files)
 
     @property
@@ -191,7 +191,7 @@ def _parsed(names: Iterable[str]) -> list[ArchiveFile]:
 
 
 def timelines(names: Iterable[str]) -> list[Timeline]:
-    """Oldest first."""
+    """Parse the timelines among these names, oldest first."""
     return sorted(filter(None, map(Timeline.parse, names)))
 
 

@@ -31,7 +31,7 @@ _BY_DATE_S_MIN: Final = 7 * 24 * 3600
 
 
 async def expire(run: Run, catalog: Catalog) -> bool:
-    """Whether the catalog is outdated now. Raises ArchiveError, StorageError, ApiError."""
+    """Delete expired files; return whether the catalog is outdated. Raises ArchiveError, StorageError, ApiError."""
     now, has_found_damage = trio.current_time(), False
     for base in reversed(catalog.snapshots):
         is_old = run.memory.ages.age_s(base, now) >= run.retention_s + _MARGIN_S
@@ -84,7 +84,7 @@ async def is_intact(run: Run, catalog: Catalog, snapshot: ArchiveFile) -> bool:
 
 
 def _verify(run: Run, catalog: Catalog, snapshot: ArchiveFile) -> None:
-    """Blocks. The recorded digest also works if the snapshot's key has been retired since."""
+    """Raise unless the snapshot is intact. Blocks. The recorded digest also works if its key has been retired."""
     expected, path = run.memory.ages.digest(snapshot), f"{catalog.folder}{snapshot}"
     if expected and stored_digest(catalog.folder, snapshot) == expected:
         return

@@ -26,7 +26,7 @@ async def beat(run: Run) -> None:
 
 
 async def watch(run: Run) -> None:
-    """Runs until it is cancelled. Only a store that must stop for a newer claim, or waits to claim, looks often."""
+    """Poll the claims until cancelled: often only if the store must stop for a newer claim, or waits to claim."""
     failures = Failures(run, "claim")
     await run.has_folder.wait()
     while True:

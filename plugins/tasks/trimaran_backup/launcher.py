@@ -8,11 +8,13 @@ from dataclasses import dataclass
 
 @dataclass(slots=True)
 class Launcher:
-    """Attributes:
-    restart: stops the node, because its next start has newer data. None if the node cannot be restarted.
-    swaps: its clients outlast that restart, so the newer data is restored beforehand.
-    is_handing_over: whether another node will continue in the same directory after this one's stop. It may block.
-    upload_now: set by the running task. Call it on the node's thread.
+    """The link between the backup task and the code that has started its node.
+
+    Attributes:
+        restart: stops the node, because its next start has newer data. None if the node cannot be restarted.
+        swaps: its clients outlast that restart, so the newer data is restored beforehand.
+        is_handing_over: whether another node will continue in the same directory after this one's stop. It may block.
+        upload_now: set by the running task. Call it on the node's thread.
     """
 
     restart: Callable[[], None] | None = None

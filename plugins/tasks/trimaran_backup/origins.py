@@ -19,7 +19,7 @@ class Origin(NamedTuple):
 
 
 class Restore(NamedTuple):
-    """`cluster_id` is that of the new store, and `second` the Unix time of the restored point."""
+    """The note of a restore. `cluster_id` is the new store's, and `second` the Unix time of the restored point."""
 
     cluster_id: int
     origin: Origin

@@ -13,7 +13,7 @@ _BUDGET: Final = 5
 
 
 class Budget:
-    """Holds five uploads, and gains one in each interval."""
+    """A token bucket for uploads: it holds five, and gains one in each interval."""
 
     def __init__(self, interval_s: float, now: float) -> None:
         self._interval_s = interval_s
@@ -28,6 +28,6 @@ class Budget:
         return max(LINGER_S, (1 - self._left) * self._interval_s)
 
     def spend(self, now: float) -> None:
-        """The regular uploads count too, so a busy store makes no additional ones."""
+        """Count an upload. The regular uploads count too, so a busy store makes no additional ones."""
         self._refill(now)
         self._left = max(0.0, self._left - 1)

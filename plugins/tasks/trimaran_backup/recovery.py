@@ -36,7 +36,7 @@ from trimaran_tools import Pairs, ReadState, Restored, StateSource, StoredKeys, 
 
 
 class RestoredPoint(NamedTuple):
-    """See replay.Rebuilt for `point` and `problems`."""
+    """The result of restoring from an archive. See replay.Rebuilt for `point` and `problems`."""
 
     restored: Restored
     point: Target
@@ -49,7 +49,7 @@ def _inspector(url: str, keys: Keyring | None) -> Inspector:
 
 @contextmanager
 def recover(url: str, target: Target, keys: Keyring | None = None) -> Iterator[StoredKeys]:
-    """Raises ArchiveError, StorageError."""
+    """Rebuild the keys at `target` in a temporary state, for the block to read. Raises ArchiveError, StorageError."""
     with rebuilt(_inspector(url, keys), target, partial(_scratch_state, keys, None), no_progress) as found:
         yield StoredKeys(found.state)
 
@@ -104,7 +104,7 @@ def restore_by_hand(
 
 
 def _current_folder(url: str, warn: Callable[[str], None]) -> str:
-    """Each automatic restore begins a folder. Among those, a person need not choose, because the claims record the last."""
+    """Pick the latest of the folders that automatic restores have begun, as the claims record it; otherwise `url`."""
     archive = open_destination(url)
     root = Root(listing(archive))
     if any(root.claim_of(each.id) and each.cluster_id in root.restores for each in root.candidates()[-1:]):

@@ -93,7 +93,7 @@ class Reviews:
         await self._expire_folders(position, catalog)
 
     async def _review(self, position: Position) -> float:
-        """Returns the time until the next review."""
+        """Expire old files, and add a snapshot if one is due. Returns the time until the next review."""
         run, options = self._run, self._run.options
         catalog = await self._list(position)
         is_outdated = await self._expire(catalog)
@@ -119,7 +119,7 @@ class Reviews:
         return max(min(options.interval_s, 1.0), due_in_s if 0 < due_in_s < longest_s else longest_s)
 
     async def _expire(self, catalog: Catalog) -> bool:
-        """Whether the catalog is outdated now."""
+        """Tidy the folder and delete expired files. Returns whether the catalog is outdated now."""
         run, is_outdated = self._run, False
         with self._tidy_failures.counted():
             await run.in_thread(catalog.folder.tidy)
@@ -136,7 +136,7 @@ class Reviews:
                     self._folders_due_at = trio.current_time() + run.options.snapshot_interval_s
 
     async def _add_snapshot(self, position: Position, key: Key | None) -> Catalog | None:
-        """The catalog after it; None if it has failed."""
+        """Save a snapshot, and return the new catalog; None if that has failed."""
         run, failures = self._run, self._snapshot_failures
         try:
             await save_snapshot(run, position, key)
@@ -180,7 +180,7 @@ class Reviews:
                 await run.in_thread(partial(write_about, position.folder, about))
 
     def _check_history(self, catalog: Catalog) -> dict[ArchiveFile, Finding]:
-        """Blocks. If a copy of this cluster has written here, its files end inside this cluster's, or the reverse."""
+        """Verify files inside which another ends, as happens if a copy of this cluster has written here. Blocks."""
         catalog.check_origin()
         inspector = self._run.inspector(catalog)
         ends = sorted(file.end.index for file in catalog.files if file.kind is FileKind.CHANGES)

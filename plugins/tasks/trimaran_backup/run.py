@@ -46,7 +46,7 @@ class Environment:
         return open_destination(url)
 
     async def in_thread(self, work: Callable[[], T]) -> T:
-        """A destination that hangs must not delay a cancellation, so the thread is abandoned then."""
+        """Run `work` in a thread. A cancellation abandons it, so that a hanging destination causes no delay."""
         return await trio.to_thread.run_sync(work, abandon_on_cancel=True, limiter=self._threads)
 
     def in_background(self, work: Callable[[], None]) -> None:
@@ -112,23 +112,25 @@ class Heads:
             self.end()
 
     def end(self) -> None:
-        """An abandoned heartbeat must not replace the head of a later run."""
+        """Stop repeating the head, so that an abandoned heartbeat cannot replace that of a later run."""
         self._last = None
 
 
 @dataclass(slots=True)
 class Run:
-    """Attributes:
-    keys: blocks, and raises StorageError. It returns None if the archive is not encrypted.
-    retention_s: that of its folder, as of the last listing.
-    head_at: the monotonic time at which the last head was begun.
-    has_folder: set once `ownership` has the ID of the folder.
-    position: None until a timeline is known to belong to this cluster's history.
-    oldest, newest: the ends of what can be restored.
-    current_at: the monotonic time when `newest` last advanced, or the run began.
-    is_complete: the tip can be restored, as far as is known.
-    findings: the files that this run has found unusable.
-    review: set if the archive may need a full snapshot.
+    """The shared state of one run of the backup task.
+
+    Attributes:
+        keys: blocks, and raises StorageError. It returns None if the archive is not encrypted.
+        retention_s: that of its folder, as of the last listing.
+        head_at: the monotonic time at which the last head was begun.
+        has_folder: set once `ownership` has the ID of the folder.
+        position: None until a timeline is known to belong to this cluster's history.
+        oldest, newest: the ends of what can be restored.
+        current_at: the monotonic time when `newest` last advanced, or the run began.
+        is_complete: the tip can be restored, as far as is known.
+        findings: the files that this run has found unusable.
+        review: set if the archive may need a full snapshot.
     """
 
     client: Client
@@ -161,17 +163,17 @@ class Run:
         return BoolValue.FromString(await self.client.backend.call(IS_ALONE_PATH, query)).value
 
     async def witness(self, point: Point) -> Witness:
-        """Raises ApiError."""
+        """Ask this member for evidence that `point` belongs to its cluster's history. Raises ApiError."""
         query = request(Query(point, is_local=True))
         return Witness.decode(BytesValue.FromString(await self.client.backend.call(WITNESS_PATH, query)).value)
 
     def active_key(self) -> Key | None:
-        """Blocks."""
+        """Return the key for new files; None if the archive is not encrypted. Blocks."""
         keys = self.keys()
         return None if keys is None else keys.active()
 
     def inspector(self, catalog: Catalog) -> Inspector:
-        """Blocks."""
+        """Make an Inspector with this run's keys, which also accepts unencrypted files. Blocks."""
         return Inspector(catalog, self.keys(), accepts_plain=True)
 
     def needs_review(self) -> None:

@@ -23,7 +23,7 @@ _COLD_ADVICE: Final = "retrieve it first, and exclude the archive from the bucke
 
 
 class _Session:
-    """boto3 reads a credentials file only once for each client, so a client is replaced when the server refuses it."""
+    """Holds a boto3 client, and replaces it when the server refuses it: each reads the credentials file only once."""
 
     def __init__(self) -> None:
         self._client: Any = None
@@ -93,10 +93,10 @@ class S3Prefix:
         return S3Prefix(self._url._replace(key=self._url.key + name.rstrip("/") + "/"), self._session)
 
     def make(self) -> None:
-        """A prefix exists through its objects."""
+        """Do nothing: a prefix exists through its objects."""
 
     def tidy(self) -> None:
-        """Incomplete multipart uploads are left to a lifecycle rule of the bucket."""
+        """Do nothing: incomplete multipart uploads are left to a lifecycle rule of the bucket."""
 
     def create(self, name: str) -> _Upload:
         return _Upload(self._session, self._object(name), f"upload {self}{name}")

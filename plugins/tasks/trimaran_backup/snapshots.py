@@ -22,7 +22,7 @@ _WRITE_BYTES: Final = 1024 * 1024
 
 
 async def save_snapshot(run: Run, position: Position, key: Key | None) -> None:
-    """Raises ArchiveError, ApiError."""
+    """Stream a snapshot of the store into the timeline's folder. Raises ArchiveError, ApiError."""
     stream = await run.client.backend.stream(SNAPSHOT_PATH, request(Query(position.tip)))
     try:
         data, remaining = await _receive(stream.receive)

@@ -31,7 +31,7 @@ class _Cutoff(NamedTuple):
 
 
 async def delete_superseded(run: Run, position: Position, catalog: Catalog) -> None:
-    """The catalog must be complete. Raises ArchiveError, StorageError, ApiError."""
+    """Delete expired, superseded folders. `catalog` must be complete. Raises ArchiveError, StorageError, ApiError."""
     root = await run.in_thread(run.ownership.look)
     folders, records, own = list(root.folders.values()), root.restores, root.folders.get(position.timeline_id)
     claim = root.claim_of(position.timeline_id)
@@ -109,7 +109,7 @@ def _has_expired(old: Catalog, contained_revision: int, second: float) -> bool:
 
 
 async def _empty(run: Run, old: Catalog) -> bool:
-    """False if it has given way to a review. The head goes last, so that a restore can still tell what the folder was."""
+    """Delete a folder's files; False if a review interrupts. The head goes last, so a restore can identify it."""
     files = sorted(old.files, key=lambda file: file.kind is not FileKind.SNAPSHOT)
     await run.in_thread(old.folder.tidy)
     for name in (*map(str, files), AGES, HEAD, ABOUT):

@@ -156,7 +156,7 @@ async def launch_cluster(
 
 
 def _url(name: str) -> str:
-    """With a port, because the API accepts no peer URL without one."""
+    """Return a member's peer URL. It has a port, because the API accepts none without one."""
     return f"local://{name}:1"
 
 

@@ -472,7 +472,7 @@ class StorageContract(_LogCrashTests, _StateCrashTests):
             fail(f"{damage}: reading it terminated the process with code {code}, but it must raise StorageError")
 
     def _read_all(self, path: Path, emit: Callable[[str], None]) -> None:
-        """Any StorageError is correct, and so is readable content: SQLite accepts an empty file as a database."""
+        """Read both stores. A StorageError is correct, and so is success: SQLite accepts an empty file."""
         try:
             stores = self.open(path)
             stores.log.load()

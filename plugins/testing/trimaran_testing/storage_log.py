@@ -63,7 +63,7 @@ def files_open_below(path: Path) -> list[str]:
 
 
 def on_another_thread(call: Callable[[], object]) -> None:
-    """Exceptions are raised here."""
+    """Run `call` on another thread, wait for it, and raise its exception here."""
     with ThreadPoolExecutor(1) as threads:
         threads.submit(call).result()
 

@@ -21,7 +21,7 @@ from trimaran_client.locks.claim import Claim
 
 
 class JobFunction:
-    """With `has_own_loop`, an async function runs under asyncio in the worker thread. Raises TypeError."""
+    """Calls a job's function; with `has_own_loop`, an async one under asyncio in its thread. Raises TypeError."""
 
     def __init__(self, function: Callable[..., object], *, has_own_loop: bool, is_consumer: bool = False) -> None:
         if is_consumer:
@@ -36,7 +36,7 @@ class JobFunction:
             raise TypeError(f"a periodic job's function must take no argument, or only its Run: got {function!r}")
 
     async def call(self, claim: Claim, argument: object, *, may_leave_thread: bool = False) -> None:
-        """A thread cannot be cancelled, so a cancellation waits for it, unless it `may_leave_thread`."""
+        """Run the function. A thread cannot be cancelled, so a cancellation waits, unless `may_leave_thread`."""
         arguments = [argument] if self._takes_argument else []
         if inspect.iscoroutinefunction(self._function) and not self.has_own_loop:
             claim.check()
@@ -57,7 +57,7 @@ class JobFunction:
                     raise failures_of(exits)[0] from group
 
     def _in_thread(self, claim: Claim, arguments: list[object]) -> list[object]:
-        """The result is in a list, because trio rejects a coroutine from a thread."""
+        """Call the function, and return its result in a list, because trio rejects a coroutine from a thread."""
         claim.check()
         with clean_connections(), _ending_only_the_run(BaseException):
             result = self._function(*arguments)
@@ -74,7 +74,7 @@ def check_consumer(function: Callable[..., object]) -> None:
 
 @contextmanager
 def _ending_only_the_run(kind: type[BaseException]) -> Iterator[None]:
-    """Such an exception would otherwise end the client's event loop."""
+    """Turn an exit that would end the client's event loop into a RuntimeError; suppress a successful `sys.exit`."""
     try:
         yield
     except Exception:
@@ -87,7 +87,7 @@ def _ending_only_the_run(kind: type[BaseException]) -> Iterator[None]:
 
 
 def _is_from_signal_handler(error: BaseException) -> bool:
-    """A signal handler can interrupt a run on the main thread, but its `sys.exit` is meant for the program."""
+    """Whether a signal handler raised the error. Its `sys.exit` is meant for the program, not the interrupted run."""
     frames = [frame for frame, _ in walk_tb(error.__traceback__)]
     return any(_is_handler(frame, caller) for caller, frame in pairwise(frames))
 

@@ -48,7 +48,7 @@ def _uses_django() -> bool:
 
 
 def _clean(*, is_last_use: bool = False) -> None:
-    """A failure is only logged, so that it cannot repeat a finished job."""
+    """Close Django's old connections (all at the last use). Only logs a failure, so no finished job is repeated."""
     if _uses_django():
         from django import db
 

@@ -34,7 +34,7 @@ register_at_fork(after_in_child=_restore)  # so that a job can terminate its chi
 
 @contextmanager
 def catching_sigterm() -> Iterator[Sigterm]:
-    """Catches nothing in another thread, or if a server such as uWSGI handles the signal outside Python."""
+    """Catch SIGTERM during the block, except off the main thread or if it is handled outside Python, as by uWSGI."""
     handler = Sigterm()
     if threading.current_thread() is not threading.main_thread() or handler.previous is None:
         yield handler

@@ -36,7 +36,7 @@ _ERROR_CHARACTERS_MAX: Final = 500
 
 
 class BaseWorker(ABC):
-    """Starts its task. `what` names it in the log, and `prefix` has its keys."""
+    """Runs jobs in a background task, which it starts. `what` names it in the log, and `prefix` has its keys."""
 
     #: What the log says about an interrupted run.
     _INTERRUPTED: str
@@ -111,7 +111,7 @@ class BaseWorker(ABC):
         return None
 
     def _pause_after_s(self, error: Exception) -> float:
-        """Logs each new error once."""
+        """Return how long to pause after the error, and log it if it is new."""
         text = described(error)
         if isinstance(error, PermissionDenied):
             text += f"; it needs to read and write the prefix {self._prefix!r}"

@@ -30,7 +30,7 @@ C = TypeVar("C")
 
 
 class EnteredClaim(EnteredBlock[C]):
-    """`here` is the client for the calling thread, if there is one."""
+    """Enters and exits a claim's block for a thread. `here` is the calling thread's client, if there is one."""
 
     def __init__(self, portal: Portal[Any], make: Callable[[], ClaimBlock[C]], here: BaseClient | None) -> None:
         self._block, self._here = (block := make()), here

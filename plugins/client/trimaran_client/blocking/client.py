@@ -272,7 +272,7 @@ class OpenClient(BlockingClient):
     """A client that is open from creation until its `with` block exits, `close()` is called or the program exits."""
 
     def close(self) -> None:
-        """Revokes the leases that it holds. Threads blocked in a call raise ClientClosed."""
+        """Close the client, and revoke the leases that it holds. Threads blocked in a call raise ClientClosed."""
         portal = self.binding.latest().portal
         portal.check_may_wait()
         begin_closing(self.binding.latest().inner.backend, threading.current_thread())

@@ -28,7 +28,7 @@ from trimaran_client.values import KeyValue, OpResult
 
 
 class DirectBackend(View, RecordsFailures):
-    """Only for calls with one response. It blocks the calling thread, so its coroutines never wait for a loop."""
+    """Sends unary calls from the calling thread. It blocks that thread, so its coroutines never wait for a loop."""
 
     def __init__(self, portal: Portal[Any], remote: RemoteBackend, pool: Pool, ends_at: float = inf) -> None:
         super().__init__(remote)

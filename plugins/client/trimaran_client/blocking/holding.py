@@ -64,7 +64,7 @@ class EnteredBlock(Generic[C]):
         bound_exit().guard = weakref.ref(bound_exit(), self.abandon)  # type: ignore[union-attr]
 
     def unguard(self) -> None:
-        """A needless callback could swallow a KeyboardInterrupt."""
+        """Undo `guard`, because a needless callback could swallow a KeyboardInterrupt."""
         if self._bound_exit is not None and (bound_exit := self._bound_exit()) is not None:
             bound_exit.guard = None
 
@@ -77,7 +77,7 @@ class EnteredBlock(Generic[C]):
         return self._entered.result()
 
     def leave(self, body: Body) -> bool:
-        """Returns whether the body's exception is suppressed."""
+        """Exit the block. Returns whether the body's exception is suppressed."""
         if self._portal.is_forked or self._portal.is_own_thread:  # the collector may close a generator in that thread
             self.abandon()
             return False
@@ -284,7 +284,7 @@ class _CancellingOnLoss(BlockManager[None]):
         return None
 
     def __call__(self, function: Callable[..., B]) -> Callable[..., B]:
-        """As a decorator."""
+        """Decorate `function`, so that each call runs in such a block."""
 
         @wraps(function)
         def call(*args: Any, **kwargs: Any) -> Any:

@@ -42,7 +42,7 @@ _LEADER_METADATA: Final[Mapping[str, str]] = MappingProxyType({"hasleader": "tru
 
 
 class EmbeddedBackend(Backend):
-    """See the module's docstring; trimaran_client.backend.Backend describes the methods.
+    """The backend for a node in this process; trimaran_client.backend.Backend describes the methods.
 
     A call that is cancelled before it starts has no effect; later, a write continues and may take effect.
     Reads do not wait; every 64th read lets other tasks run.
@@ -98,7 +98,7 @@ class EmbeddedBackend(Backend):
         return await self.calls.unary(path, request, self.metadata)
 
     def unary_method(self, path: str) -> Method:
-        """Raises ValueError for a stream, StatusError for an unknown path. Can be called in any thread."""
+        """Look up a unary RPC, in any thread. Raises ValueError for a stream, StatusError for an unknown path."""
         method = self.calls.method(path)
         if method.client_streaming or method.server_streaming:
             raise ValueError(
@@ -120,7 +120,7 @@ class EmbeddedBackend(Backend):
     # -- reads
 
     async def get(self, key: bytes) -> KeyValue | None:
-        """A checkpoint at every 64th read, so that a loop of reads can be cancelled and lets other tasks run."""
+        """Read one key. Every 64th read is a checkpoint, so a loop of reads can be cancelled and lets others run."""
         return wire.first_key_value(await self.calls.unary(wire.RANGE, wire.get_request(key), self.metadata))
 
     # -- operations

@@ -110,7 +110,7 @@ class EmbeddedCalls:
         return before is self._writer
 
     def method(self, path: str) -> Method:
-        """Raises StatusError (UNIMPLEMENTED) for an unknown path, as a gRPC server does."""
+        """Look up an RPC. Raises StatusError (UNIMPLEMENTED) for an unknown path, as a gRPC server does."""
         found = self._methods.get(path)
         if found is not None:
             return found if self._adapt is None else self._adapt(found)

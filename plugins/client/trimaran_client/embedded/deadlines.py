@@ -28,7 +28,7 @@ T = TypeVar("T")
 
 
 def bounded(backend: Backend, options: CallOptions, calls: EmbeddedCalls | None = None) -> Backend:
-    """Returns `backend` itself if the options have no timeout."""
+    """Wrap `backend` to apply the options' timeout; return it unchanged if they have none."""
     return backend if options.timeout_s is None else BoundedBackend(backend, options.timeout_s, calls)
 
 

@@ -96,7 +96,7 @@ class Election:
 
 
 class Leadership(Holder):
-    """Leading does not make writes safe: compare `held` in the transaction, or pass on the `fencing_token`."""
+    """A won election. For safe writes, also compare `held` in the transaction, or pass on the `fencing_token`."""
 
     def __init__(self, claim: Claim) -> None:
         self._claim: Claim = claim

@@ -36,7 +36,7 @@ NO_ATTEMPT: Final = Attempt()
 
 @dataclass(frozen=True, slots=True)
 class Entered:
-    """`first` is the oldest key under the prefix; `found` is this claim's own key if it already existed."""
+    """A queued claim. `first` is the oldest key under the prefix; `found` is its own key if that already existed."""
 
     claim: Claim
     first: KeyValue

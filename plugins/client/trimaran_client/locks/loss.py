@@ -20,7 +20,7 @@ from trimaran_client.tasks import in_asyncio_task
 
 
 class Loss:
-    """`kind` is the class of the error that is raised.
+    """Records the loss of a session or claim, and cancels the blocks that depend on it. `kind` is the error class.
 
     `unreported` returns the message of a loss that no task has had the time to report, or None.
     """
@@ -89,7 +89,7 @@ class Loss:
             self.check()
 
     def _raise_after(self, scope: anyio.CancelScope) -> None:
-        """Programs read `cancelled_caught` afterwards, although the cancellation has not come through the scope."""
+        """Raise the loss, and set `cancelled_caught` for programs to read, though the scope has caught nothing."""
         scope.cancel()
         with suppress(AttributeError):  # anyio has no public setter; a change there must not hide the loss
             scope._cancelled_caught = True  # type: ignore[attr-defined]

@@ -277,7 +277,7 @@ class BaseSession:
         return self._gone if self._lifetime.is_open and self._lease.lost else None
 
     def lose(self) -> None:
-        """Called when a server's response shows that the lease does not exist."""
+        """Mark the session as lost, because a server's response shows that the lease does not exist."""
         self._lose(self._gone)
 
     @property

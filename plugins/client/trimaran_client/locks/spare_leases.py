@@ -190,7 +190,7 @@ def _reuse_s(ttl_s: int) -> float:
 
 
 def _note_use(client: object, ttl_s: int, now: float) -> bool:
-    """Returns whether it follows another quickly."""
+    """Record a use of a lease with this TTL, and return whether it closely follows another."""
     busy = {each: until for each, until in _BUSY_UNTIL.get(client, {}).items() if until > now}
     _BUSY_UNTIL[client] = busy | {ttl_s: now + _reuse_s(ttl_s)}
     return ttl_s in busy

@@ -186,7 +186,7 @@ class Worker(BaseWorker):
         )
 
     async def _replace(self, claim: Claim, old: bytes, new: Record, *conditions: Compare) -> bool:
-        """Repeated until its result is known, or the lock is lost."""
+        """Compare and swap the job's record. Retries until the result is known, or the lock is lost."""
         key, value = self._job.key, new.encode()
         compare = [Key(key).value == old, *conditions]
         send = partial(self._client.txn, compare=compare, success=[Put(key, value)], failure=[Get(key)])

@@ -38,7 +38,7 @@ class Consumer(Handle):
 
 
 class ConsumingWorker(BaseWorker):
-    """`adapt` turns a job into the function's argument."""
+    """Takes a queue's jobs and calls a function with each. `adapt` turns a job into the function's argument."""
 
     _INTERRUPTED = "Its job is interrupted, and will be delivered again"
 

@@ -52,7 +52,7 @@ _PAUSE_S, _PAUSE_S_MAX = 0.05, 0.2
 
 
 async def read_together(backend: Backend, requests: list[Get]) -> tuple[RangePage, ...]:
-    """At one revision, so that a job that moves is seen once."""
+    """Run the reads at one revision, so that a job that moves is seen once."""
     return cast(tuple[RangePage, ...], (await backend.txn(Txn((), tuple(requests)))).results)
 
 
@@ -250,7 +250,7 @@ class Delivery(ClaimBlock[Job]):
         return None
 
     async def _give_back(self, session: BaseSession, job: Job | None) -> None:
-        """The consumer has not seen the job. Closing the session ends its claim, even one that is applied late."""
+        """Give back a job that the consumer never saw. Closing the session ends even a claim that is applied late."""
         in_progress().work.pop(job, None)
         session._retire_lease()
         try:

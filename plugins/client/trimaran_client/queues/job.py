@@ -190,7 +190,7 @@ class Job(Claim):
         return True
 
     async def _park(self, refusal: ApiError) -> None:
-        """The claim leaves this consumer's lease, so that no consumer takes the job again.
+        """Make the job a dead letter in place: detach its claim from this consumer's lease, so no one takes it.
 
         If that is refused too, the claim stays until its lease expires, so that the jobs behind it are taken meanwhile.
         """
@@ -225,7 +225,7 @@ class Job(Claim):
                 self._log_death(self.attempt)
 
     def _move(self, place: bytes, is_claimed: Compare) -> Txn:
-        """Has no effect if the job was acknowledged or deleted in the meantime."""
+        """Build the transaction that moves the job. It has no effect once the job is acknowledged or deleted."""
         ops: list[Op] = [Put(place, self.value, self._own_lease)]
         if place != self._place:
             ops.append(Delete(self._place))

@@ -92,7 +92,7 @@ class DoubleBarrier:
         self._claim = claim
 
     async def _gather(self, claim: Claim, created: TxnResult | None, ends_at: float) -> int:
-        """Returns the revision at which all had entered."""
+        """Wait until all have entered, and return the revision at which they had."""
         # Read at the revision of this key, so that a client that gives up later does not let one too many in.
         # Prefer what the creating transaction read, because that revision may be compacted by now.
         # The client that completes the count reports it, if all counted clients are still there.
@@ -104,7 +104,7 @@ class DoubleBarrier:
         return await until_put(self.session.client, self._ready, claim.create_revision, ends_at)
 
     async def _state_at_entry(self, claim: Claim) -> _State:
-        """If that revision is compacted, what is left of that state now."""
+        """Read the barrier as of the claim's creation; if that is compacted, what is left of that state now."""
         revision = claim.create_revision
         try:
             return await self._read_state(revision)
@@ -134,7 +134,7 @@ class DoubleBarrier:
             raise
 
     async def _abandon(self, claim: Claim, error: BaseException) -> None:
-        """The last client also deletes `ready`, which has no lease."""
+        """Leave without waiting for the others. The last client also deletes `ready`, which has no lease."""
         start, end = prefix_bounds(self._waiters)
         is_last = (Key(start, claim.key).version == 0, Key(claim.key + b"\0", end).version == 0)
         await claim.abandon(error, Txn(is_last, (Delete(self._ready),)))
@@ -181,7 +181,7 @@ class DoubleBarrier:
 
 @dataclass(frozen=True, slots=True)
 class _State:
-    """`ready` is the revision at which a round was complete, 0 if none is."""
+    """The barrier's keys. `ready` is the revision at which a round was complete, 0 if none is."""
 
     ready: int
     waiters: tuple[KeyValue, ...]

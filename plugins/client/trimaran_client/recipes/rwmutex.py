@@ -33,11 +33,11 @@ class RWMutex:
         self._prefix = encode_key(name) + b"/"
 
     def read(self, *, timeout_s: float | timedelta | None = None) -> Hold:
-        """Entering raises TimeoutError after `timeout_s`, SessionLost or LockLost, and then leaves no key."""
+        """Return a shared hold. Entering may raise TimeoutError, SessionLost or LockLost, and then leaves no key."""
         return Hold(self.session, self._prefix, "read", seconds(timeout_s))
 
     def write(self, *, timeout_s: float | timedelta | None = None) -> Hold:
-        """Entering raises the same errors as `read`."""
+        """Return an exclusive hold. Entering raises the same errors as `read`."""
         return Hold(self.session, self._prefix, "write", seconds(timeout_s))
 
 

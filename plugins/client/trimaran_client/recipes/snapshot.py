@@ -50,7 +50,7 @@ class SnapshotProgress:
 
 @dataclass(frozen=True, slots=True)
 class SavedSnapshot:
-    """`sha256` is the state's hash in hex, also stored at the end of the file.
+    """A saved snapshot file. `sha256` is the state's hash in hex, also stored at the end of the file.
 
     `version` is the server's (3.6 and later).
     """
@@ -149,7 +149,7 @@ async def _receive(
 
 
 async def _in_thread(work: Callable[[], T]) -> T:
-    """Waits for the thread even if cancelled. Before anyio 4.17, asyncio's own `Task.cancel` abandons the thread."""
+    """Run `work` in a thread, and wait even if cancelled. Before anyio 4.17, asyncio's `Task.cancel` abandons it."""
     return await anyio.to_thread.run_sync(work)
 
 
@@ -245,7 +245,7 @@ class _Part:
             return digest
 
     def discard(self) -> None:
-        """Waits for a running disk operation."""
+        """Delete the partial file, after waiting for any running disk operation."""
         with self._lock:
             self._discarded = True
             part, self._part = self._part, None

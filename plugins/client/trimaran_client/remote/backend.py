@@ -89,7 +89,7 @@ class RemoteBackend(Backend):
         return await self.caller.unary(path, request, self.options, endpoint=endpoint)
 
     async def stream(self, path: str, request: bytes, *, endpoint: str | None = None) -> ResponseStream:
-        """Retried until the first response arrives. After that, the caller has received part of the stream."""
+        """Start a server-streaming call. Retries only until the first response: then the caller has part of it."""
         if self._owner.is_ancestor:
             return await (await self._in_child()).stream(path, request, endpoint=endpoint)
 
@@ -139,7 +139,10 @@ class RemoteBackend(Backend):
         return wire.decode(op, response)
 
     async def _note(self, response: bytes, bound: int, key_read: KeyLike | None) -> None:
-        """The leasing proxy of etcd repeats an old header for a single key, so a range read must confirm a lower revision."""
+        """Check a response for signs that the store was replaced.
+
+        etcd's leasing proxy repeats an old header for a single key, so a range read must confirm a lower revision.
+        """
         continuity, header = self._watches.continuity, wire.header(response)
         if continuity.is_foreign(header):
             await self._check_endpoints(was_written=key_read is None)
@@ -149,7 +152,7 @@ class RemoteBackend(Backend):
         continuity.note(header, bound)
 
     async def _check_endpoints(self, *, was_written: bool) -> None:
-        """Raises MixedClusters. If the call's time runs out first, the check continues for later calls."""
+        """Raise MixedClusters if the endpoints' clusters differ. After a timeout, the check runs on for later calls."""
         self.caller.check()
         with anyio.move_on_after(limit_s(self.options.timeout_s)):
             await self.caller.cluster_check.run(was_written=was_written)

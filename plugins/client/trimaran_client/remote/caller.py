@@ -65,7 +65,7 @@ class _TimedOut(Exception):
 
 
 class CachedReads(Protocol):
-    """See trimaran_host/shared/read_cache.py."""
+    """A cache for reads of single keys; see trimaran_host/shared/read_cache.py."""
 
     def look_up(self, key: bytes) -> tuple[int, KeyValue | None] | int:
         """A tuple with the key's current state; or a counter, to pass to `keep` after reading the key."""
@@ -74,8 +74,9 @@ class CachedReads(Protocol):
 
 
 class RemoteCaller:
-    """`unreachable_after_s`: how long a call keeps trying while no endpoint can be reached.
+    """Sends calls to the endpoints, with logins and retries.
 
+    `unreachable_after_s`: how long a call keeps trying while no endpoint can be reached.
     `login_timeout_s` limits the login of a call that has no time limit itself, such as a snapshot.
     """
 
@@ -124,7 +125,7 @@ class RemoteCaller:
         self.balancer.close()
 
     def metadata(self, *, require_leader: bool, is_login: bool = False) -> Metadata:
-        """`is_login`: for the login itself, which is sent without the token."""
+        """Build a call's metadata. The login itself (`is_login`) is sent without the token."""
         token = "" if is_login else self.tokens.current
         found = self._metadata
         if token:
@@ -143,7 +144,7 @@ class RemoteCaller:
         endpoint: str | None = None,
         response_bytes_max: int = 0,
     ) -> bytes:
-        """`read_only`: the request only reads, although its RPC can write. Raises ApiError."""
+        """Make a unary call. `read_only`: the request only reads, although its RPC can write. Raises ApiError."""
         read_only = read_only or path in READ_ONLY
 
         def send(channel: Channel, metadata: Metadata, timeout_s: float | None) -> Awaitable[bytes]:
@@ -184,7 +185,7 @@ class RemoteCaller:
         raise errors.DeadlineExceeded(f"{channel.endpoint.url} did not send its status within {_STATUS_TIMEOUT_S:g} s")
 
     async def _cluster_id(self, channel: Channel) -> int:
-        """Unlike the status, etcd gives the list of members to every user. Raises ApiError."""
+        """Read the cluster ID from the member list: unlike the status, etcd lets any user see it. Raises ApiError."""
 
         async def ask() -> int:
             response = await channel.unary(_MEMBER_LIST, b"", self.metadata(require_leader=True), read_only=True)
@@ -219,7 +220,7 @@ class RemoteCaller:
             self.tasks.start_soon(self._replace_token, old)
 
     async def _replace_token(self, old: str) -> None:
-        """Calls do not wait for this login, because its member may hang."""
+        """Log in again if the token is still `old`. Calls do not wait for this, because the member may hang."""
         try:
             if self.tokens.current == old:
                 with anyio.fail_after(max(self._login_timeout_s or 0, _REPLACEMENT_TIMEOUT_S)):
@@ -398,7 +399,7 @@ class _Attempts(Generic[T]):
         return response
 
     async def _handle_error(self, error: ApiError, token: str) -> None:
-        """Returns if the call is to be retried; raises otherwise."""
+        """Prepare to retry the call after `error`, or raise if it must not be retried."""
         adjust_retry_safe(error, self._path)
         has_user = self._caller.tokens.has_user and not self._is_login
         verdict = classify_error(
@@ -418,7 +419,7 @@ class _Attempts(Generic[T]):
             raise self._last
 
     async def _new_token(self, refused: str, error: ApiError) -> None:
-        """Backs off from the second new token on and eventually gives up, so rejected tokens cause no request flood."""
+        """Replace a refused token. Backs off from the second one on and eventually gives up, to avoid a flood."""
         self._tokens_refused += 1
         if self._tokens_refused > _TOKENS_MAX:
             raise error
@@ -456,7 +457,7 @@ class _Attempts(Generic[T]):
         await self._within(anyio.sleep(self._backoff.next_s()))
 
     async def _within(self, wait: Awaitable[R]) -> R:
-        """Raises _TimedOut."""
+        """Await `wait` within the call's deadline. Raises _TimedOut."""
         if self._ends_at is None:
             return await wait
         with anyio.move_on_after(self._ends_at - SYSTEM.monotonic()):

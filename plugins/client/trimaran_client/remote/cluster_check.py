@@ -25,7 +25,10 @@ _OWN_DOWN = (
 
 
 class ClusterCheck:
-    """`ask` returns the cluster ID of one channel's member, or 0 for a proxy; it raises ApiError."""
+    """Checks that all endpoints belong to one cluster.
+
+    `ask` returns the cluster ID of one channel's member, or 0 for a proxy; it raises ApiError.
+    """
 
     def __init__(self, balancer: Balancer, tasks: Starter, ask: Callable[[Channel], Awaitable[int]]) -> None:
         #: Whether a call must `run` the check before it is sent.
@@ -49,7 +52,7 @@ class ClusterCheck:
             self._status_id = cluster_id
 
     async def run(self, *, was_written: bool = False) -> None:
-        """Raises MixedClusters."""
+        """Probe the endpoints, and raise MixedClusters if they belong to different clusters."""
         if len(self._balancer.endpoints) < 2:
             self.is_due, self._ids = False, {}
             return

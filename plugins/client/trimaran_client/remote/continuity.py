@@ -14,7 +14,7 @@ from trimaran_client.values import StoreReplaced
 
 
 class Continuity:
-    """`generation` counts the replacements, and `revision` is the highest one seen since the last of them."""
+    """Detects a replaced store. `generation` counts replacements; `revision` is the highest seen since the last."""
 
     def __init__(self, on_replaced: Callable[[StoreReplaced], None]) -> None:
         self.generation = self.revision = self.cluster_id = 0
@@ -24,7 +24,7 @@ class Continuity:
         return header.cluster_id != self.cluster_id and bool(header.cluster_id and self.cluster_id)
 
     def note(self, header: pb.ResponseHeader, bound: int = 0) -> None:
-        """For a linearizable request, `bound` is `revision` from before it was sent."""
+        """Record a response's header. For a linearizable request, `bound` is `revision` from before it was sent."""
         if not header.cluster_id:  # etcd's grpc-proxy makes up some headers
             return
         # If `revision` is below the bound, a concurrent request has reported this replacement.

@@ -74,7 +74,7 @@ async def _connect_to_directory(endpoint: ServerEndpoint) -> socket.socket:
 
 
 async def _handshake(sock: socket.socket, tls: TlsPipe) -> None:
-    """Raises DialFailed, OSError. `tls` keeps data that arrives together with the end of the handshake."""
+    """Run the TLS handshake. `tls` keeps data that arrives together with its end. Raises DialFailed, OSError."""
     while True:
         tls.shake_hands()
         if tls.failure is not None:

@@ -277,7 +277,7 @@ class Watches:
         self._stream.send(cancel.SerializeToString())
 
     def _detach(self, watch: RemoteWatch) -> None:
-        """The watch is no longer on the stream, or will not be after the server's response."""
+        """Forget the watch's place on the stream, which it has left, or will have after the server's response."""
         if watch.id is not None:
             self._by_id.pop(watch.id, None)
             watch.id = None
@@ -306,7 +306,7 @@ class Watches:
             watch.end(error)
 
     def _on_replaced(self, error: StoreReplaced) -> None:
-        """A watch that has no position yet simply begins in the new store."""
+        """End the watches with `error`. A watch that has no position yet simply begins in the new store."""
         for watch in [watch for watch in self._all if watch.next_revision]:
             watch.end(error)
 
@@ -335,7 +335,7 @@ class Watches:
                     self._take_off_stream(watch)
 
     async def _check_endpoints(self) -> None:
-        """Raises MixedClusters, so that the stream looks for a member of its own cluster, and no watch ends."""
+        """Check the endpoints. MixedClusters makes the stream look for a member of its own cluster; no watch ends."""
         try:
             await self._caller.cluster_check.run()
         except MixedClusters:
@@ -343,7 +343,7 @@ class Watches:
             raise
 
     async def _check_revision(self, channel: Channel, key: bytes) -> None:
-        """A linearizable read tells a member that lags from a store that went back. The user may read a watched key."""
+        """Tell a lagging member from a store that went back, by a linearizable read of a watched (readable) key."""
         bound, self._expected_revision = self._expected_revision, 0
         request = pb.RangeRequest(key=key, count_only=True).SerializeToString()
         metadata = self._caller.metadata(require_leader=True)
@@ -356,7 +356,7 @@ class Watches:
                 raise
 
     def _on_position(self, watch_id: int, revision: int) -> None:
-        """See trimaran.api.watch_position."""
+        """Advance one watch, or all, past `revision`; see trimaran.api.watch_position."""
         for watch in self._by_id.values() if watch_id == _ALL else [self._by_id.get(watch_id)]:
             if watch is not None:
                 watch.next_revision = max(watch.next_revision, revision + 1)
@@ -397,7 +397,7 @@ class Watches:
         watch.end(error)
 
     def _token_may_be_expired(self, watch: RemoteWatch) -> bool:
-        """With an expired token, some versions of etcd return PermissionDenied: 3.4.18 to 3.4.21, 3.5.0 to 3.5.5."""
+        """Whether PermissionDenied may mean an expired token, as in etcd 3.4.18 to 3.4.21 and 3.5.0 to 3.5.5."""
         tokens = self._caller.tokens
         is_fresh = tokens.current == self._stream.token and tokens.age_s < _TOKEN_FRESH_S
         return tokens.has_user and not watch.rejected_once and not is_fresh

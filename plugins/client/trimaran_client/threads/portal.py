@@ -36,7 +36,7 @@ __all__ = ["ForkedClient", "Portal", "Receiver", "Runner", "Source"]
 
 
 class Portal(Generic[C]):
-    """Call `start`, then `begin` or `submit` calls from any thread, then `close`.
+    """Runs a client in its own thread. Call `start`, then `begin` or `submit` calls from any thread, then `close`.
 
     `opening` returns the client; `name` is the thread's name. Without `close`, the client is closed when nothing refers
     to the portal any more, or when the program ends.
@@ -79,7 +79,7 @@ class Portal(Generic[C]):
             raise
 
     def keep_open(self) -> None:
-        """For a client with background work, which continues even if nothing refers to the portal."""
+        """Keep the client open even if nothing refers to the portal, so that its background work continues."""
         self._finalizer.detach()
 
     def before_close(self, call: Callable[[], Awaitable[None]]) -> None:

@@ -140,7 +140,7 @@ class Runner(Generic[C]):
         self._pending.add(call)
 
     def abandon(self, call: PortalCall[Any]) -> None:
-        """The caller does not want the result, or could not return it. Can be repeated, and precede `begin`."""
+        """Give up a call whose result is unwanted or could not be returned. Can be repeated, and precede `begin`."""
         if call.error is None and not self.is_forked:
             self.post(partial(self._abandon, call, threading.get_ident()))
 
@@ -205,7 +205,7 @@ class Runner(Generic[C]):
                         self._start(call, 0)
 
     def _shut_down(self) -> None:
-        """An open client stops in order. One that is still opening may wait forever, so it is cancelled."""
+        """Stop an open client cleanly. Cancel one that is still opening, because it may wait forever."""
         self._stop.set()
         if not self.opened.is_done:
             self._opening.cancel()
@@ -295,7 +295,7 @@ class Runner(Generic[C]):
 
 
 def _disown_all() -> None:
-    """A later descendant may get the ID of the process that has opened a client, once that has exited."""
+    """Mark all clients as another process's. Comparing IDs is not enough: a descendant may reuse the opener's ID."""
     for runner in RUNNING:
         runner._process_id = 0
 
@@ -310,7 +310,7 @@ def _refusal() -> ClientClosed:
 
 
 def _running_future(outcome: Outcome[T]) -> Future[T]:
-    """One that cannot be cancelled."""
+    """Return a future of `outcome` that cannot be cancelled."""
     future: Future[T] = Future()
     future.set_running_or_notify_cancel()
     outcome.on_done(partial(_resolve, future, outcome))

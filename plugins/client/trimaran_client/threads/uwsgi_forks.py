@@ -22,7 +22,7 @@ _FORK_HOOKS: Final = "py-call-uwsgi-fork-hooks"
 
 @cache
 def prepare_uwsgi() -> None:
-    """Does nothing outside uWSGI. Logs a warning if its forks cannot be made safe."""
+    """Make uWSGI's forks safe for clients, or log a warning if that is impossible. Does nothing outside uWSGI."""
     uwsgi: Any = sys.modules.get("uwsgi")
     if not hasattr(uwsgi, "opt"):
         return
@@ -52,7 +52,7 @@ def _enable_hooks() -> None:
 
 
 def _has(*options: str) -> bool:
-    """Follows `uwsgi_opt_true`. A repeated option is a list, and its last value counts."""
+    """Whether any of these options is on, as in `uwsgi_opt_true`. If one is repeated (a list), the last counts."""
     values = (sys.modules["uwsgi"].opt.get(option, b"no") for option in options)
     last = (value[-1] if isinstance(value, list) else value for value in values)
     return any(value is True or value.lower() not in (b"false", b"off", b"no", b"0") for value in last)

@@ -155,7 +155,7 @@ class AsyncioResponses(Generic[T]):
         self._receiver = Receiver(portal, stream)
 
     async def receive(self) -> T:
-        """Shielded: if the task is cancelled, an item in flight goes to the next call."""
+        """Receive the next item. Shielded: if the task is cancelled, an item in flight goes to the next call."""
         future = asyncio.wrap_future(self._receiver.next())
         try:
             received = await asyncio.shield(future)

@@ -112,7 +112,7 @@ class _RunPortal(Runner[None]):
 
     @asynccontextmanager
     async def serving(self) -> AsyncIterator[Portal[Any]]:
-        """A cancellation does not reach the calls, so that the task can still make some while it cleans up."""
+        """Serve calls during the block. They are shielded, so a cancelled task can still make some to clean up."""
         async with trio.open_nursery() as nursery:
             ready = trio.Event()
             nursery.start_soon(self._serve, ready)

@@ -36,7 +36,7 @@ T = TypeVar("T")
 
 
 class ThreadBackend(PostedBackend, RecordsFailures):
-    """Only for calls with one response. It blocks the calling thread, so its coroutines never wait for a loop."""
+    """Makes unary calls to the node from another thread. It blocks, so its coroutines never wait for a loop."""
 
     def __init__(
         self, portal: Portal[Any], inner: EmbeddedBackend, posted: PostedCalls, timeout_s: float | None = None

@@ -40,7 +40,7 @@ class EmbeddedNode(Client):
 
 
 def make_config(settings: NodeSettings) -> NodeConfig:
-    """Raises ConfigError for invalid values, TypeError for unknown settings."""
+    """Build a node's configuration. Raises ConfigError for invalid values, TypeError for unknown settings."""
     return resolve(settings).config
 
 

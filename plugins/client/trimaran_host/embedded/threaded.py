@@ -23,7 +23,7 @@ _WAIT_SHARE: Final = 0.9
 async def open_for_threads(
     open_node: Callable[..., Opening[EmbeddedNode]], settings: NodeSettings, timeout_s: float | None
 ) -> AsyncIterator[EmbeddedNode]:
-    """With a timeout, it waits for a directory that another process holds, such as the worker that this one replaces."""
+    """Open a node. With a timeout, wait if another process, such as the worker it replaces, holds the directory."""
     last_attempt_at = trio.current_time() + (timeout_s or 0) * _WAIT_SHARE - _RETRY_S
     async with AsyncExitStack() as stack:
         while True:

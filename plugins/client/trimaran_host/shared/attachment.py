@@ -42,7 +42,7 @@ _SUCCESSOR_RETRY_S: Final = (15.0, 600.0)
 
 
 class Attachment(Participant):
-    """Call `join`, and `leave` even if that has failed. A forked child passes its parent's attachment."""
+    """A program's use of a shared store: `join`, then `leave` even if that fails. A forked child passes `parent`."""
 
     def __init__(self, plan: Plan, parent: Attachment | None = None) -> None:
         super().__init__(RunDirectory(plan.data_dir), plan.terms)
@@ -119,12 +119,12 @@ class Attachment(Participant):
                 await anyio.sleep(self._backoff.next_s())
 
     async def leave(self, timeout_s: float = EXIT_S, *, is_closed: bool = True) -> None:
-        """A container ends with its first process, so that one always waits for its host to stop in order."""
+        """Leave the store. A container ends with process 1, so that one always waits for its host to stop cleanly."""
         self._visits.close()
         await leave(self, Role.LEAVING_PROGRAM if is_closed or os.getpid() == 1 else Role.EXITING_PROGRAM, timeout_s)
 
     async def _find_host(self) -> Exception | None:
-        """None once the store is served; otherwise why it is not. Raises the error of a failed start."""
+        """Find or launch a host. Returns None once it serves, else why not. Raises the error of a failed start."""
         run, launches = self.run, 0
         while (step := await self.next_step(Role.PROGRAM)) is not Step.DIAL:
             if step is Step.REFUSE:
@@ -178,7 +178,7 @@ class Attachment(Participant):
         return me._replace(is_pausing=is_pausing, error=error)
 
     def _check_store(self, me: Process) -> StartupError | None:
-        """If it is still the same store, this also prepares the run directory for joining."""
+        """Return an error if the store was deleted, moved or replaced; else prepare the run directory for joining."""
         path, has_data = self.run.data_dir, self.facts.has_data
         is_same = self._directory is None or (path.exists() and os.path.samestat(path.stat(), self._directory))
         if not is_same or (self._had_data and not has_data):

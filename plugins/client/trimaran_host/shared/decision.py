@@ -90,7 +90,7 @@ class Facts(NamedTuple):
         return self.terms is not None and not self.clients.isdisjoint({self.terms.digest, NO_DIGEST})
 
     def standing(self, own: Terms) -> Standing:
-        """A client of release 0.5 cannot use a host with an addition."""
+        """Compare `own` with the terms in force. A client of release 0.5 cannot use a host with an addition."""
         standing = own.standing(self.terms, self.waived) if self.terms else Standing.YIELDING
         return Standing.PENDING if standing is Standing.ADDING and NO_DIGEST in self.clients else standing
 
@@ -202,7 +202,7 @@ def _command(facts: Facts, me: Process) -> Step:
 
 
 def _successor(facts: Facts, me: Process) -> Step:
-    """It never replaces a host that is starting, which could still be waiting for the one before it."""
+    """Decide a successor's next step. It never replaces a starting host, which may still await its predecessor."""
     store = facts.store
     if me.terms.digest not in facts.clients or facts.terms is None or facts.has_server or store is Store.TAKEN:
         return Step.EXIT

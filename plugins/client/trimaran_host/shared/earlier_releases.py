@@ -41,14 +41,14 @@ def as_stated_by(version: str, settings: Mapping[str, str], *, is_server: bool) 
 
 
 def checks_and_observers(settings: Mapping[str, str]) -> list[str]:
-    """Their names as protections. Several Python objects may be hidden in one hash."""
+    """Name the admission checks and observers as protections. Several Python objects may be hidden in one hash."""
     lists = {name: re.findall("[^',]+", settings.get(name, "empty")) for name in ("admission", "observers")}
     names = [(name, "unnamed" if "<hash" in each else each) for name, parts in lists.items() for each in parts]
     return [f"{name}={each}" for name, each in names if each != "empty"]
 
 
 def listening_ports(settings: Mapping[str, str]) -> list[str] | None:
-    """For a host that has not recorded its ports. None if a hash hides them. Those of an initial cluster are missing."""
+    """Infer a host's unrecorded ports from its settings, except an initial cluster's. None if a hash hides them."""
     urls = "".join(text for name, text in settings.items() if "listen_" in name)
     return None if "<hash" in urls else re.findall(r"([^:/']+)/?'", urls)
 

@@ -38,7 +38,7 @@ _CHANGES_DATA: Final = re.compile(r"\.(KV|Expiring|Lease|Auth)/")
 
 
 class Guest(connect):
-    """The only endpoint is a directory. Entering waits for a host; if there can be none, calls fail with the reason."""
+    """A command's client of one directory. Entering waits for a host; if none can run, calls fail with the reason."""
 
     def __init__(self, endpoints: Sequence[str], **options: Any) -> None:
         super().__init__(endpoints, **options)

@@ -23,7 +23,7 @@ from trimaran_support.locations import expand_home
 
 @contextmanager
 def head_start(location: str | os.PathLike[str] | None) -> Iterator[None]:
-    """The block must open the store without settings. Does nothing unless `location` is a closed store's directory."""
+    """Start the host early, if `location` is a closed store's directory. The block must open it without settings."""
     with ExitStack() as stack:
         with suppress(OSError, StartupError):
             if location is not None and not is_config_file(expand_home(location)):
@@ -41,7 +41,7 @@ def _start(plan: Plan, stack: ExitStack) -> None:
 
 
 def _leave(participant: Participant) -> None:
-    """If opening has failed, this is the last client, which waits for the host."""
+    """Leave the store. If opening has failed, this is the last client, which waits for the host."""
     participant.close()
     with suppress(OSError, StartupError):  # the error of opening matters more
         for _ in range(round(GRACE_S / POLL_S)):

@@ -25,7 +25,10 @@ _GAP_S_MAX: Final = 2.0
 
 
 class Participant:
-    """Methods raise OSError, or a StartupError. `host_lock` is the descriptor with which a background host was launched."""
+    """One process's part in sharing a store: observes the run directory, and takes the next step.
+
+    Methods raise OSError, or a StartupError. `host_lock` is the descriptor with which a background host was launched.
+    """
 
     def __init__(self, run: RunDirectory, terms: Terms, host_lock: int | None = None) -> None:
         self.run, self.terms, self._host_lock = run, terms, host_lock
@@ -79,7 +82,7 @@ class Participant:
         self.release()
 
     def with_own_state(self, me: Process) -> Process:
-        """A subclass adds its pauses and errors, from `self.facts`."""
+        """Return `me`, to which a subclass adds its pauses and errors, from `self.facts`."""
         return me
 
     def _decide(self, role: Role, is_pausing: bool, *, is_exclusive: bool = False) -> Step:
@@ -153,7 +156,7 @@ class Participant:
             self.release()
 
     def _take_over(self) -> None:
-        """A host of any release stops in order when its lock is replaced. Clients wait, because the new one is locked."""
+        """Replace the host's lock, which stops any release cleanly. Clients wait, because the new one is locked."""
         run = self.run
         assert self.facts.terms is not None
         with ExitStack() as on_failure:

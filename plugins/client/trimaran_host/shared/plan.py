@@ -25,7 +25,7 @@ from trimaran_support.locations import expand_home, path_mistake
 
 
 class DefaultTimeout(float):
-    """Unlike a timeout that the caller gives, it does not apply while a cluster's member waits for the others."""
+    """Marks the default timeout. Unlike a given one, it does not apply while a member waits for its cluster."""
 
 
 OPEN_TIMEOUT_S: Final = DefaultTimeout(30.0)
@@ -52,7 +52,7 @@ class Plan:
 
 
 def make_plan(location: str | os.PathLike[str] | None, keywords: Mapping[str, Any]) -> Plan:
-    """Raises ConfigError, or TypeError for wrong arguments."""
+    """Work out a store's directory, terms and settings. Raises ConfigError, or TypeError for wrong arguments."""
     require_posix("a store in a directory")
     keywords = _with_location(location, keywords)
     if "data_dir" in keywords:
@@ -90,7 +90,7 @@ def _with_location(location: str | os.PathLike[str] | None, keywords: Mapping[st
 
 
 def _check_directory(keywords: Mapping[str, Any]) -> None:
-    """Each of these mistakes would silently create an empty store."""
+    """Reject mistakes in `data_dir` that would silently create an empty store."""
     text = expand_home(keywords["data_dir"])
     if mistake := path_mistake(text):
         raise trimaran.ConfigError(f"invalid directory for the store: {mistake}")
@@ -104,7 +104,7 @@ def _check_directory(keywords: Mapping[str, Any]) -> None:
 
 
 def _check_relative(file: Path, data_dir: Path) -> None:
-    """Processes with different working directories would each get a store."""
+    """Refuse a new store at a relative path, except from the file's folder: each working directory would get one."""
     try:
         exists = is_used(data_dir) or RunDirectory(data_dir).path.exists()
     except OSError:

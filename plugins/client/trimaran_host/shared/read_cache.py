@@ -36,7 +36,7 @@ _RETRY_S: Final = (0.05, 10.0)
 
 
 class ReadCache:
-    """For one table of counters. Implements remote.caller.CachedReads. Raises OSError."""
+    """Caches reads, validated by one table of counters. Implements remote.caller.CachedReads. Raises OSError."""
 
     def __init__(self, caller: RemoteCaller, memory: int, lifeline: int) -> None:
         self._balancer = caller.balancer
@@ -68,7 +68,7 @@ class ReadCache:
         self._entries[key] = counter, kv
 
     def _applies(self) -> bool:
-        """The program may have set other endpoints, or credentials for one call."""
+        """Whether the cache may serve this call: the program may have set other endpoints, or per-call credentials."""
         balancer = self._balancer
         return balancer.sole_channel is not None and not (balancer.has_changed_endpoints or CALL_METADATA.get())
 

@@ -41,7 +41,7 @@ class Restarts:
             self._count, self._served_at, self._ended_at = self._count + 1, None, now
 
     def failed(self, error: str, now: float) -> bool:
-        """Returns whether the error differs from the last one in this series."""
+        """Record a host's failure. Returns whether the error differs from the last one in this series."""
         self.missing(now)
         if self.error or not self._count:  # otherwise it explains the end that was just counted
             self._count += 1

@@ -69,7 +69,7 @@ class RunDirectory:
         self.log = self.path / "host.log"
 
     def create(self) -> None:
-        """Raises StorageError if this process must not use the directory."""
+        """Create the run directory if it is missing. Raises StorageError if this process must not use it."""
         check_no_failed_restore(self.data_dir)
         check_no_etcd(self.data_dir)
         make_dirs(self.data_dir)
@@ -107,7 +107,7 @@ class RunDirectory:
             os.lchown(path, *owner)
 
     def try_lock(self, path: Path) -> LockFile | None:
-        """None if it is locked already. Raises StorageError if the file system does not enforce the lock."""
+        """Lock a file; None if it is locked already. Raises StorageError if the file system does not enforce it."""
         file = self.open(path)
         try:
             if file.try_lock():
@@ -154,7 +154,7 @@ class RunDirectory:
         return facts._replace(is_lingering=not clients and is_locked(self.member_lock))
 
     def observe(self, *, is_exclusive: bool = False) -> Facts:
-        """The data's lock is probed only under `join_lock`, because that would disturb a starting host."""
+        """Read the facts. The data's lock is probed only under `join_lock`, as that would disturb a starting host."""
         facts = self.observe_locks()._replace(terms=self.read_terms())
         is_wanted = bool(facts.clients) or facts.has_guests or facts.has_server
         return facts._replace(
@@ -269,7 +269,7 @@ def _lines(path: Path) -> list[str]:
 
 
 def write_failure(host_lock: LockFile, error: str) -> None:
-    """A host writes "" when it is ready, which also reserves the space to report a full disk."""
+    """Write the host's error to its lock file. A ready host writes "", which reserves space to report a full disk."""
     text = error and f"{os.urandom(4).hex()} {error}"
     with suppress(OSError):  # the clients still notice that the host has stopped
         os.pwrite(host_lock.fileno(), text.encode("utf-8", "replace").ljust(_FAILURE_BYTES)[:_FAILURE_BYTES], 0)
@@ -315,7 +315,7 @@ class ClientFile:
                 os.ftruncate(self._file.fileno(), 0)
 
     def close(self) -> None:
-        """The host revokes the leases that are left."""
+        """Close the file, and delete it if it lists no lease. The host revokes the leases that are left."""
         file, is_empty, self._file, self._offsets = self._file, not self._offsets, None, {}
         if file is not None:
             with file, suppress(OSError):  # then a host removes it

@@ -78,7 +78,7 @@ def _hashed(value: Any) -> str:
 
 
 def _text(value: Any, within: tuple[int, ...] = ()) -> str:
-    """The same in every process, unlike `repr`, which has addresses, and pickle, which depends on the hash seed."""
+    """Render a value identically in every process. `repr` has addresses, and pickle depends on the hash seed."""
     if value is None or isinstance(value, str | bytes | int | float):
         return repr(value)
     if isinstance(value, type | FunctionType | BuiltinFunctionType):

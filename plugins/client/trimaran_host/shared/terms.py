@@ -31,7 +31,7 @@ def hash_of(text: str) -> str:
 
 
 def is_same(one: str | None, other: str | None) -> bool:
-    """The path in a secret option is hashed until its file exists, but never by release 0.6."""
+    """Whether two entries match, hashed or not. A secret path is hashed until its file exists, except in 0.6."""
     return one in (other, hash_of(repr(other))) or other == hash_of(repr(one))
 
 
@@ -53,7 +53,7 @@ class Standing(Enum):
 
 
 class Terms(NamedTuple):
-    """`settings` has those that differ from their defaults, as text without secrets."""
+    """A process's release and settings. `settings` has only the non-default ones, as text without secrets."""
 
     version: str
     settings: Mapping[str, str]
@@ -94,7 +94,10 @@ class Terms(NamedTuple):
         return Standing.ADDING if adds and keeps_protections and (keeps_all or restores) else Standing.PENDING
 
     def _adds(self, running: Terms, waived: Waived) -> list[str]:
-        """What the host was given is never new, even if it is waived. A backup without its recorded key does not run."""
+        """List the protections that these terms add to the running host's.
+
+        What the host was given is never new, even if it is waived. A backup without its recorded key does not run.
+        """
         lacks_key = (running.digest, BACKUP_KEY) in waived and BACKUP_KEY not in self.protections()
         not_new = [*running.protections(), *([BACKUP] if lacks_key else [])]
         return [name for name in self.protections(waived) if name not in not_new]
@@ -108,6 +111,6 @@ class Terms(NamedTuple):
         return [name for name in self.settings if name in own or name.startswith(f"{table}.")]
 
     def may_replace(self, left: Terms) -> bool:
-        """A server that is only restarting must not be replaced by a host without its policy, backup or peers."""
+        """Whether these terms may follow `left`. A restarting server must not lose its policy, backup or peers."""
         needed = [name for name in left.settings if not name.endswith(_OF_ONE_RUN)] if left.is_server else []
         return self._agrees(left, needed)

@@ -56,7 +56,7 @@ async def run_node(
 
 
 def _closed_second(data_dir: Path) -> int:
-    """A clean stop writes the state's file. Times in the future are ignored."""
+    """Estimate when the store closed from its newest file, as a clean stop writes the state. Ignores future times."""
     try:
         times = [each.stat().st_mtime for each in map(data_dir.joinpath, names_in(data_dir)) if each.is_file()]
     except OSError:  # the store is new, or opening it reports the error

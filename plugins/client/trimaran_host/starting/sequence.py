@@ -74,7 +74,7 @@ async def start_node(
 
 @asynccontextmanager
 async def _rejoining(config: NodeConfig, plugins: Plugins, log: Logger) -> AsyncIterator[Node]:
-    """A member that learns at its start that it was removed by force joins again, without needing another start."""
+    """Open the node. If it learns at its start that it was removed by force, open it again so that it rejoins."""
     async with AsyncExitStack() as stack:
         try:
             node = await stack.enter_async_context(open_node(config, plugins=plugins, log=log))
@@ -106,7 +106,7 @@ def has_other_members(config: NodeConfig) -> bool:
 
 
 def is_alone(node: Node) -> bool:
-    """Any thread may call this."""
+    """Whether the node is its cluster's only member. Any thread may call this."""
     return len(cast("runtime.Node", node).member.machine.members) <= 1
 
 
@@ -157,7 +157,7 @@ def _warn(config: NodeConfig, lacking: list[str], swapped: list[str], log: Logge
 
 
 def _record(config: NodeConfig, protecting: list[str], lacking: list[str], log: Logger) -> None:
-    """A server records nothing, because commands do not start it."""
+    """Record an embedded node's settings. A server records nothing, because commands do not start it."""
     try:
         if config.is_embedded:
             write_record(config, protecting, lacking)

@@ -42,7 +42,7 @@ DEFAULT_BUMP: Final = 1_000_000_000
 
 
 class Salvaged(NamedTuple):
-    """`compact_revision`: the new directory has no history below it; 0 if it has all."""
+    """The result of `salvage`. The new directory has no history below `compact_revision`; 0 if it has all."""
 
     restored: Restored
     compact_revision: int

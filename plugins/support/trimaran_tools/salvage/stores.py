@@ -68,7 +68,7 @@ def _new_store(folder: Path) -> SqliteState:
 
 
 def open_damaged(plugin: StoragePlugin, options: StorageOptions, wrappers: Wrappers, report: Report) -> DamagedState:
-    """A state that cannot be opened at all is an empty one."""
+    """Open the copy of a damaged state. One that cannot be opened at all is treated as empty."""
     copy, may_lack_pairs = options.data_dir, False
     strays: Callable[[], Iterator[Revision]] | None = None
     try:
@@ -100,7 +100,7 @@ def open_damaged(plugin: StoragePlugin, options: StorageOptions, wrappers: Wrapp
 
 
 def _filled(folder: Path, pairs: WriteBatch, records: Iterable[Revision]) -> StateStore:
-    """Of several records at one position, the first counts."""
+    """Create a store with these pairs and records. Of several records at one position, the first counts."""
     store = _new_store(folder)
     try:
         store.commit(pairs)
@@ -119,7 +119,7 @@ def _is_storable(record: Revision) -> bool:
 
 
 class _Hiding(ForwardingState):
-    """Has no pairs while `is_hiding`."""
+    """A state whose scans return no pairs while `is_hiding`."""
 
     is_hiding = False
 
@@ -127,7 +127,7 @@ class _Hiding(ForwardingState):
         return [] if self.is_hiding else self.inner.scan(bucket)
 
     def close(self) -> None:
-        """A wrapper that fails to open closes this, but the store is needed for the second attempt."""
+        """Do nothing: a wrapper that fails to open calls this, but the second attempt needs the store."""
 
 
 class _Closing(ForwardingState):
@@ -141,7 +141,7 @@ class _Closing(ForwardingState):
 
 
 def _wrapped(store: StateStore, wrappers: Wrappers, report: Report) -> StateStore:
-    """A wrapper may read a bucket of its own when it opens. If that one is damaged, it opens without."""
+    """Apply the wrappers. If one fails on a damaged bucket of its own, open them again with the buckets hidden."""
     hiding = _Hiding(store)
     try:
         wrapped = wrappers.state(hiding, on_disk=True)
@@ -154,7 +154,7 @@ def _wrapped(store: StateStore, wrappers: Wrappers, report: Report) -> StateStor
 
 
 def _open_sqlite(copy: Path, report: Report) -> StateStore:
-    """One bad byte in a header or in the schema makes SQLite refuse a file, so those are replaced if necessary."""
+    """Open a state, replacing its header and schema if needed: one bad byte there makes SQLite refuse the file."""
     path, wal = copy / _FILE, copy / f"{_FILE}-wal"
     if not path.exists():
         raise StorageCorruptError(f"{path} is missing")
@@ -167,7 +167,7 @@ def _open_sqlite(copy: Path, report: Report) -> StateStore:
 
 
 def _first_errors(path: Path) -> list[Exception]:
-    """One for each of the two tables that cannot be read."""
+    """Try to read both tables, and return an error for each that fails."""
     errors: list[Exception] = []
     for is_records in (True, False):
         try:
@@ -179,8 +179,9 @@ def _first_errors(path: Path) -> list[Exception]:
 
 
 def _first_page(folder: Path) -> bytearray:
-    """Every state has the same tables and root pages, and without its views the schema fits into the first page.
+    """Build a first page that is valid for any state's SQLite file.
 
+    Every state has the same tables and root pages, and without its views the schema fits into the first page.
     Without a page count, SQLite uses the file's size.
     """
     with closing(_new_store(folder)) as template:
@@ -231,7 +232,7 @@ def _lmdb_pairs(file: LmdbRows) -> tuple[WriteBatch, bool]:
 
 
 def _lmdb_records(file: LmdbRows) -> Iterator[Revision]:
-    """Includes rows with a wrong checksum: they may still show their key, and the kernel's checksums reject them."""
+    """Yield the records, even with a wrong checksum: they may show their key, and the kernel's checks reject them."""
     from trimaran_lmdb.records import revision_of, sealed
 
     for stored, value in file.rows("revisions"):

@@ -83,7 +83,7 @@ class Backup:
     # The task.
 
     def added_to(self, settings: dict[str, Any], host: Host) -> dict[str, Any]:
-        """`settings` are fields of NodeConfig."""
+        """Return `settings`, which are fields of NodeConfig, with the backup task added."""
         options = {"url": "simulated", "interval_s": 1.0, "key_file": "" if self._keys is None else str(self._key_file)}
         options |= {"retention_s": self._retention_s, "snapshot_interval_s": self._snapshot_interval_s}
         plugin = replace(trimaran_tasks(), open=partial(self._open, host))
@@ -181,7 +181,7 @@ class Backup:
             raise Violation(EXACT, f"{target} restores a state that the cluster did not have at index {index}")
 
     def _keys_at(self, revision: int) -> list[bytes] | None:
-        """None if no member has saved all revisions up to this one yet."""
+        """Return the encoded KeyValues at `revision`; None if no member has saved all revisions up to it yet."""
         records = sorted(
             (each for each in self._world.observer.stored if each.main <= revision), key=attrgetter("position")
         )

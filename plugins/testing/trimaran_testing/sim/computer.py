@@ -37,7 +37,7 @@ _BOOT_S: Final = 20.0
 
 
 class Computer(System):
-    """Use it only inside `run`, during which no other thread may use a client."""
+    """A computer with simulated clocks. Use it only inside `run`, during which no other thread may use a client."""
 
     def __init__(self, data_dir: Path, seed: int = 0) -> None:
         self.data_dir = data_dir
@@ -68,7 +68,7 @@ class Computer(System):
 
     @asynccontextmanager
     async def open(self, *, dies: bool = False, **settings: Any) -> AsyncIterator[EmbeddedNode]:
-        """With `dies`, the block ends without a clean stop: nothing more is logged or saved."""
+        """Open the store. With `dies`, the block ends without a clean stop: nothing more is logged or saved."""
         with trio.CancelScope() as process:
             async with open_node(data_dir=self.data_dir, **settings) as store:
                 yield store
@@ -84,7 +84,7 @@ class Computer(System):
         self._not_running_s += seconds
 
     def reboot(self, seconds: float) -> None:
-        """The store must be closed."""
+        """Simulate a reboot that takes `seconds`. The store must be closed."""
         self._not_running_s += seconds
         self._booted_at_s = self.now_s - min(seconds, _BOOT_S)
         self.boot_id += 1

@@ -26,7 +26,7 @@ _HANG_US: Final = (500_000, 3_000_000)
 
 
 class Bucket:
-    """`fault` is "fails", "hangs", "is full" or "". `deleting` is called before a member deletes a file."""
+    """Simulated backup storage. `fault` is "fails", "hangs", "is full" or ""; `deleting` precedes a member's delete."""
 
     def __init__(self, loop: Loop, random: Random, deleting: Callable[[str], None]) -> None:
         self.files: dict[str, bytes] = {}
@@ -41,7 +41,7 @@ class Bucket:
             raise ArchiveError(f"the destination {self.fault}")
 
     def change(self, path: str, data: bytes | None) -> None:
-        """A change that fails may still take effect, even after later ones."""
+        """Write a file, or delete it with None. A change that fails may still take effect, even after later ones."""
         if self.fault == "is full" and data is not None:
             raise ArchiveError("the destination is full")
         try:
@@ -117,7 +117,7 @@ class _Upload:
 
 
 class SimulatedEnvironment(Environment):
-    """Belongs to one life of a host."""
+    """The backup task's environment for one life of a simulated host."""
 
     def __init__(self, host: Host, bucket: Bucket) -> None:
         self._host = host

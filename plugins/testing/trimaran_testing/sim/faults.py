@@ -392,7 +392,7 @@ class Faults:
 
 
 def _address_for(fault: Fault) -> str:
-    """That of the member that this fault adds."""
+    """Return the address of the member that this fault adds."""
     return f"n{fault.number}"
 
 

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 class Forcing:
-    """`host` has the flag in its next or present life."""
+    """Simulates a forgotten `--force-new-cluster`. `host` has the flag in its next or present life."""
 
     def __init__(self, world: World) -> None:
         self._world = world

@@ -59,7 +59,7 @@ class SavedVolume(NamedTuple):
 
 
 class Host:
-    """Attributes can be read at any time.
+    """A simulated machine that runs one member. Attributes can be read at any time.
 
     Attributes:
         alive: its process exists. `running`: it has a node too. `serving`: that node accepts clients.
@@ -191,7 +191,7 @@ class Host:
             await self.world.programs.embed(self, node)
 
     def assembled(self, node: Node) -> None:
-        """The node exists, and has not taken a turn yet."""
+        """Attach the simulation to a new node, before its first turn."""
         if self.guard.crashed:
             return
         if node.member.id != self.id:
@@ -278,7 +278,7 @@ class Host:
         saved.data_dir.rename(self.data_dir)
 
     def discard_state(self) -> None:
-        """The state's files do not exist yet, or were moved away."""
+        """Discard the state, because its files do not exist yet, or were moved away."""
         self.disk.discard_state()
         self.storage_faults.is_state_malformed = False
 

@@ -42,7 +42,7 @@ def _adding(plan: RunPlan, faults: Iterable[Fault]) -> RunPlan:
 
 
 def _with_identities(plan: RunPlan, random: Random) -> RunPlan:
-    """The promises for stalls assume that a link is dialed again quickly."""
+    """Sometimes add peer handshakes: short ones with `only_stalls`, whose promises assume a quick redial."""
     if plan.settings.order == SHARED_LOG or random.random() >= (0.6 if plan.settings.auto_join else 0.3):
         return plan
     handshake_us = 5_000 if plan.only_stalls else random.choice((5_000, 100_000, 400_000, 400_000))
@@ -50,7 +50,7 @@ def _with_identities(plan: RunPlan, random: Random) -> RunPlan:
 
 
 def _with_abandoned_leases(plan: RunPlan, random: Random) -> RunPlan:
-    """Some end during a storm, and others outlast several leaders."""
+    """Sometimes add abandoned leases. Some end during a storm, and others outlast several leaders."""
     faults = []
     for each in plan.rounds if random.random() < 0.6 else ():
         for _ in range(random.randint(1, 3)):
@@ -69,7 +69,7 @@ def _with_stops(plan: RunPlan, random: Random) -> RunPlan:
 
 
 def _with_forgotten_force(plan: RunPlan, random: Random) -> RunPlan:
-    """Early in a quiet, when the members have found each other again."""
+    """Sometimes add a "force" fault early in a quiet, when the members have found each other again."""
     if plan.settings.order == SHARED_LOG or plan.only_stalls or random.random() >= 0.2:
         return plan
     at_us = random.choice(plan.rounds).quiet_us + random.randrange(4 * SECOND_US, 6 * SECOND_US)
@@ -77,7 +77,7 @@ def _with_forgotten_force(plan: RunPlan, random: Random) -> RunPlan:
 
 
 def _with_rare_requests(plan: RunPlan, random: Random) -> RunPlan:
-    """They begin in a storm or just after it. Writes in bulk would not fit a small quota."""
+    """Sometimes add administration and queries, in or just after a storm. Bulk writes would not fit a small quota."""
     if plan.only_stalls or random.random() >= 0.5:
         return plan
     faults, storm = [], random.choice(plan.rounds)
@@ -95,7 +95,7 @@ def _with_rare_requests(plan: RunPlan, random: Random) -> RunPlan:
 
 
 def _with_small_quota(plan: RunPlan, random: Random) -> RunPlan:
-    """With large writes, often while a majority is down."""
+    """Sometimes set a small quota, and fill it with large writes, often while a majority is down."""
     if plan.settings.order == SHARED_LOG or plan.only_stalls or random.random() >= 0.25:
         return plan
     quota_bytes, values = random.choice((400_000, 600_000)), random.choice((20, 40))

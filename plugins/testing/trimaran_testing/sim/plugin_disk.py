@@ -21,7 +21,7 @@ from trimaran.runtime.storage.stores import storage_options, storage_plugins
 
 
 class PluginDisk:
-    """`folder` belongs to the simulator, which creates it; `options` are the plugin's, by the name of the table.
+    """A disk backed by a storage plugin. The simulator creates and owns `folder`; `options` are keyed by table.
 
     Raises PluginError, also for a plugin that is not persistent.
     """

@@ -33,7 +33,7 @@ class SharedHost(Host):
         return self.folder / "cache"
 
     def discard_state(self) -> None:
-        """A new cache has a new directory. It is filled from the log, which may have no snapshot to install."""
+        """Discard the cache. The next has a new directory, and is filled from the log, perhaps without a snapshot."""
         super().discard_state()
         self.world.damage.state_replaced(self)
 

@@ -133,11 +133,11 @@ class LogServer:
         self._unreplicated: list[Callable[[bool], None]] = []
 
     def hold(self, replicated: Callable[[bool], None]) -> None:
-        """Call this with True when an append reaches the standby, or with False when it is lost."""
+        """Hold an append: `replicated` is called with True when it reaches the standby, or False when it is lost."""
         self._unreplicated.append(replicated)
 
     def crash(self, *, failover: bool) -> None:
-        """With a failover, appends that the standby does not have are lost."""
+        """Take the server down. With a failover, appends that the standby does not have are lost."""
         self.down = True
         self._log.lose_unsynced(attendance=failover)
         self.catch_up(replicated=not failover)
@@ -226,13 +226,13 @@ class LogCalls(SimulatedJobs):
 
 
 def _run_late(job: Callable[[], Any], replicated: bool = True) -> None:
-    """For a member that has lost its connection: the result reaches no one."""
+    """Run the job of a member that has lost its connection, if `replicated`, and discard the result."""
     if replicated:
         _discard(result_of(job))
 
 
 def _discard(result: object) -> None:
-    """A real load that loses its connection closes its own file."""
+    """Close an undelivered snapshot, as a real load does when it loses its connection."""
     if isinstance(result, LoadedSnapshot):
         result.close()
 

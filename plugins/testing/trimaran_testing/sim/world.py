@@ -278,7 +278,7 @@ class World:
                 raise Violation("liveness", f"{host.reads_waiting} reads still wait at {host} after a long idle period")
 
     def _check_clients_served(self) -> None:
-        """Refusals break no other invariant, so a run in which everything is refused would pass."""
+        """Check that requests succeed after the last fault. A run that refuses them all breaks no other invariant."""
         calm_us, clients = self.calm_since_us or 0, {client.number for client in self.plan.clients}
         recent = [each for each in self.recorder.history().operations if each.invoked.at_us > calm_us]
         # Members that have just started accept no connection until there is a leader, which other checks require.
@@ -294,7 +294,7 @@ class World:
         self.damage.check_compared()
 
     def disturbed(self) -> None:
-        """Damage takes effect when it is found, which may be in a quiet. The cluster needs time to recover from that."""
+        """Restart the time allowed for recovery: damage takes effect when it is found, which may be in a quiet."""
         if self.calm_since_us is not None:
             self.calm_since_us = self.loop.now_us
             self.recorder.now_calm(self.loop.now_us)

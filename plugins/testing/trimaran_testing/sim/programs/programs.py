@@ -42,11 +42,13 @@ _PROGRESS_US: Final = 4 * SECOND_US
 
 
 class Programs:
-    """Attributes:
-    calls: the number of calls, by their name and outcome.
-    final_checks: they raise Violation if what a program has seen contradicts the store's history.
-    failures_in_calm: by name, how many calls in a row have failed since the cluster recovered from the last fault.
-    settled_revision: at the inspection, a revision that every cache must have reached.
+    """The client programs of one simulated run.
+
+    Attributes:
+        calls: the number of calls, by their name and outcome.
+        final_checks: they raise Violation if what a program has seen contradicts the store's history.
+        failures_in_calm: by name, how many calls in a row have failed since the cluster recovered from the last fault.
+        settled_revision: at the inspection, a revision that every cache must have reached.
     """
 
     def __init__(self, world: World) -> None:
@@ -142,12 +144,12 @@ class Programs:
             self._running.remove(program)
 
     def resend(self) -> None:
-        """A member's machine is on again."""
+        """Release the programs' held packets, because a member's machine is on again."""
         for machine in self.machines.values():
             machine.route.release()
 
     def heal(self) -> None:
-        """A killed program starts again only when its fault ends."""
+        """Repair routes and resume paused programs. A killed program starts again only when its fault ends."""
         self.failures_in_calm.clear()
         for machine in self.machines.values():
             machine.route.heal()
@@ -155,7 +157,7 @@ class Programs:
                 machine.process.resume()
 
     def kill(self) -> None:
-        """At the end of a run, after the members."""
+        """Kill all programs. Called at the end of a run, after the members."""
         with self._installed or ExitStack(), ExitStack() as kills:
             for machine in reversed(self.machines.values()):
                 if machine.process.alive:

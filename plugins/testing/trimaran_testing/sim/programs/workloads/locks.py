@@ -180,7 +180,7 @@ async def observe(program: Program) -> None:
 async def observe_with(
     program: Program, follow: Callable[[bytes, Callable[[bytes], None]], Awaitable[None]], *, skips_compacted: bool
 ) -> None:
-    """`follow` passes each value of an election's leaders to a function."""
+    """Observe elections, and check what was seen. `follow` passes each value of an election's leaders to a function."""
     while await program.continues():
         name, seen = program.name("election"), list[bytes]()
         await program.attempt("leader", program.client.election(name).leader, expected=(ElectionNoLeader,))

@@ -35,7 +35,7 @@ _ATTEMPTS_MAX: Final = 3
 
 
 class _Values:
-    """`unsure` counts the dequeues that may have taken a value without returning it."""
+    """Tracks the queues' values. `unsure` counts the dequeues that may have taken a value without returning it."""
 
     def __init__(self, world: World) -> None:
         self.taken: list[bytes] = []
@@ -54,7 +54,7 @@ class _Values:
 
 
 def _check_not_overwritten(truth: Truth) -> None:
-    """Unlike a value that is missing, this has no excuse."""
+    """Check that no queued value was overwritten. Unlike a missing value, no fault can explain that."""
     queued: dict[bytes, bytes] = {}
     for record in truth.changes(_QUEUES):
         before, after = queued.get(record.key), b"" if record.tombstone else value_of(record)
@@ -134,7 +134,7 @@ async def _dequeue(
 
 
 async def _wait_for_undo(program: Program, values: _Values, unsure_writes: int) -> None:
-    """A dequeue that has failed or was cancelled loses no value, unless a response is lost for good."""
+    """Wait for a failed or cancelled dequeue to be undone. It loses no value, unless a response is lost for good."""
     calls = program.client.backend.detached_calls
     assert calls is not None
     while calls.running:
@@ -144,7 +144,7 @@ async def _wait_for_undo(program: Program, values: _Values, unsure_writes: int) 
 
 
 class _Jobs:
-    """The acknowledgement of a job writes a key below _DONE."""
+    """Tracks the jobs for the final check. The acknowledgement of a job writes a key below _DONE."""
 
     def __init__(self, world: World) -> None:
         self.enqueued: list[bytes] = []
@@ -217,7 +217,7 @@ async def _take(program: Program, queue: WorkQueue, jobs: _Jobs) -> None:
 
 
 async def _process(program: Program, job: Job, jobs: _Jobs) -> Exception | None:
-    """Returns the error with which its block ends."""
+    """Work on a job, then randomly fail, release or acknowledge it. Returns the error with which its block ends."""
     holder, drawn = (
         Holder(program, job.key, lambda: job.lost, job.held),
         1 if program.world.draining else program.random.random(),
