@@ -192,7 +192,7 @@ def _entry_points(kind: str) -> list[EntryPoint]:
 
 @lru_cache(maxsize=1)
 def _scan(path: tuple[str, ...]) -> EntryPoints:  # noqa: ARG001 - the cache key
-    """Reads one file of every distribution on the path, which takes up to 20 ms."""
+    """Find all entry points. This reads one file of every distribution on the path, which takes up to 20 ms."""
     found: Any = entry_points()  # its type has another name in Python 3.11
     return found  # type: ignore[no-any-return]
 

@@ -122,7 +122,7 @@ def _fitting(subject: _Subject, hint: Any, value: Any) -> Any:
 
 
 def _scalar(name: str, kinds: Sequence[Any], value: Any) -> Any:
-    """None if the value cannot be converted to any of the kinds."""
+    """Convert the value to one of the kinds; None if that is impossible."""
     if isinstance(value, os.PathLike) and str in kinds:
         return os.fspath(value)
     if isinstance(value, timedelta) and float in kinds and not name.endswith(_OTHER_UNITS):
@@ -158,7 +158,7 @@ def _collection(subject: _Subject, hint: Any, value: Any) -> Any:
 
 
 def _is_written_as_text(hint: Any) -> bool:
-    """A list of tables, for example, is not."""
+    """Whether a value of this type can be written as text. A list of tables, for example, cannot."""
     hint = getattr(hint, "__supertype__", hint)
     return hint is Any or isinstance(hint, (str, int)) or (isinstance(hint, type) and issubclass(hint, _WORDS))
 
@@ -192,7 +192,7 @@ def _origin(hint: Any) -> Any:
 
 
 def _kind(hint: Any) -> Any:
-    """Its key in _NAMES, or None."""
+    """The type's key in _NAMES, or None."""
     origin = _origin(hint)
     if not isinstance(origin, type):
         return None
@@ -206,7 +206,7 @@ def _is(value: Any, kind: Any) -> bool:
 
 
 def _from_text(kind: Any, text: str) -> Any:
-    """None if the string is not a valid value of this kind."""
+    """Parse the text as a value of this kind; None if it is invalid."""
     if kind is bool:
         return _SWITCHES.get(text.lower())
     with suppress(ValueError):

@@ -315,7 +315,7 @@ class StorageOptions:
     )
 
     def __reduce__(self) -> tuple[Any, ...]:
-        """The logger and the metrics stay in the member's process."""
+        """Pickle without the logger and the metrics, which stay in the member's process."""
         return StorageOptions, (self.data_dir, self.options, self.directory_id)
 
 

@@ -49,14 +49,14 @@ class Failures:
         return self._failure is not None
 
     def store_failed(self, which: str, error: Exception) -> None:
-        """A failed write must never be retried."""
+        """Stop the member after a store's error: a failed write must never be retried."""
         if self._fail(NodeError(f"the {which} store failed, so this member stops: {error}"), error):
             self.log.error(
                 "store_failed", store=which, error=str(error), next_step="fix the cause, then restart the member"
             )
 
     def damaged(self, error: Exception, advice: str) -> None:
-        """The state is damaged, and is not repaired."""
+        """Stop the member, because its state is damaged and will not be repaired."""
         if self._fail(NodeError(f"the state store failed, so this member stops: {error}; {advice}"), error):
             self.log.error("state_damaged", reason=str(error), next_step=advice)
 
@@ -81,7 +81,7 @@ class Failures:
         return True
 
     def not_understood(self, reason: str) -> None:
-        """The log has, or will have, entries that this build does not know.
+        """Stop the member, because the log has, or will have, entries that this build does not know.
 
         Continuing without them would corrupt the state.
         """
@@ -98,7 +98,7 @@ class Failures:
             self.log.error("data_lost", reason=reason, next_step=REPLACE_ADVICE)
 
     def log_lost(self, reason: str) -> None:
-        """An outdated copy of the data still has the right incarnation. With another, later starts are refused too."""
+        """Stop, and change the incarnation so later starts are refused too: an old copy still has the right one."""
         member, data_dir, failed = self.member, self.data_dir, self.failed
         self.data_lost(reason)
         if data_dir is None or failed:

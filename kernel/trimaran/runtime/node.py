@@ -77,7 +77,7 @@ _MakeTasks = Callable[["Node", StoreWork], Tasks]
 
 
 class Node(Failures):
-    """Created by `open_node`; runs entirely on the trio thread that created it. interface.py has its public part."""
+    """A running member, from `open_node`; confined to that trio thread. interface.py has its public part."""
 
     def __init__(
         self,
@@ -393,7 +393,7 @@ class Node(Failures):
     lead = publish  # the name in earlier releases
 
     async def _last_published(self) -> MemberInfo | None:
-        """For a lone member. Waits for the log to be replayed, because after a crash the entry may exist only there."""
+        """What a lone member last published. Waits for the log's replay: after a crash, it may exist only there."""
         member = self.member
         while member.allows(Use.READ) and not member.is_current:  # noqa: ASYNC110 - once per start
             await trio.sleep(self.config.heartbeat_interval_s / 10)

@@ -38,7 +38,7 @@ N = TypeVar("N")
 
 
 class Duty(Protocol):
-    """Once started, it runs as long as the member."""
+    """A member's background work. Once started, it runs as long as the member."""
 
     def start(self) -> None: ...
 

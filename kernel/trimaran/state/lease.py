@@ -101,12 +101,12 @@ class Lease:
         self.phase, self.checkpoint_sequence = Phase.CHECKPOINTED if self.remaining else Phase.RUNNING, 0
 
     def checkpointed(self, sequence: int) -> None:
-        """A checkpoint is proposed, or applied, in the entry with this sequence number; 0 for an entry without one."""
+        """Record a checkpoint proposed, or applied, in the entry with this sequence number; 0 if it has none."""
         if self.phase is not Phase.EXPIRING:
             self.phase, self.checkpoint_sequence = Phase.CHECKPOINTED, max(sequence, self.checkpoint_sequence)
 
     def cleared(self, sequence: int) -> None:
-        """An entry has cleared the checkpoint. That does not count if a newer one follows it in the log."""
+        """Record that an entry has cleared the checkpoint, unless a newer one follows it in the log."""
         if self.phase is Phase.CHECKPOINTED and not 0 < sequence < self.checkpoint_sequence:
             self.phase = Phase.RUNNING
 
@@ -114,7 +114,7 @@ class Lease:
         self.phase = Phase.EXPIRING
 
     def sorted_keys(self) -> list[bytes]:
-        """The caller must not change the list. It grows when a key is attached."""
+        """The lease's keys, in order. The caller must not change the list. It grows when a key is attached."""
         if not self.keys:
             return []
         if self.sorted is None:

@@ -147,7 +147,7 @@ class Lessor:
         return self._leases.values()
 
     def keys_of(self, lease: int) -> Sequence[bytes]:
-        """See `Lease.sorted_keys`. An unknown lease has none."""
+        """The lease's keys, as in `Lease.sorted_keys`. An unknown lease has none."""
         found = self._leases.get(lease)
         return () if found is None else found.sorted_keys()
 
@@ -177,7 +177,7 @@ class Lessor:
     def grant(
         self, lease: int, ttl: int, batch: WriteBatch, generation: int = 0, deadline: Deadline | None = None
     ) -> Lease:
-        """Raises LeaseNotFound (id 0, as in etcd), LeaseTTLTooLarge, LeaseExist; nothing changed."""
+        """Create a lease. Raises LeaseNotFound (id 0, as in etcd), LeaseTTLTooLarge, LeaseExist; nothing changed."""
         if lease == 0:
             raise LeaseNotFound
         if ttl > MAX_TTL_S:
@@ -203,14 +203,14 @@ class Lessor:
         return None if found is None or 0 < decided_at(sequence) < found.generation else found
 
     def forget_generations(self, batch: WriteBatch) -> None:
-        """For a downgrade."""
+        """Clear the generation of every lease, for a downgrade."""
         for lease in self._leases.values():
             if lease.generation:
                 lease.generation = 0
                 _store(lease, batch)
 
     def forget_deadlines(self, batch: WriteBatch) -> None:
-        """For a downgrade."""
+        """Clear the deadline of every lease, for a downgrade."""
         for lease in self._leases.values():
             if lease.deadline is not None:
                 lease.deadline = None
@@ -253,7 +253,7 @@ class Lessor:
             self._detach(key, earlier)
 
     def detach_all(self, lease: int) -> None:
-        """Faster than `detach` for each of its keys."""
+        """Detach all keys of the lease; faster than `detach` for each."""
         found, lease_of = self._leases[lease], self._lease_of
         for key in found.keys or ():
             del lease_of[key]

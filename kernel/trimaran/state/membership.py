@@ -155,7 +155,9 @@ def initial_members(peer_urls: dict[str, Sequence[str]], token: str) -> list[Mem
 
 
 class Membership:
-    """Attributes:
+    """The cluster's current members, and the IDs of removed ones.
+
+    Attributes:
     cluster_id: 0 for a state that belongs to no cluster yet.
     serial: increases with every change, for code that follows the membership.
     """
@@ -271,7 +273,7 @@ class Membership:
         self._put(member._replace(published=True), batch)
 
     def depart(self, member: int, batch: WriteBatch) -> None:
-        """The member does not run any more. It may return."""
+        """Drop a member that no longer runs. Unlike a removed one, it may return."""
         if self._members.pop(member, None) is not None:
             self.serial += 1
             batch.delete(MEMBERS_BUCKET, _ID.pack(member))
@@ -297,7 +299,7 @@ class Membership:
             self._put(known._replace(incarnation=incarnation), batch)
 
     def forget_incarnations(self, batch: WriteBatch) -> None:
-        """For a downgrade: older builds would drop them on some members only."""
+        """Clear all incarnations for a downgrade: older builds would drop them on some members only."""
         for member in self.all():
             if member.incarnation:
                 self._put(member._replace(incarnation=0), batch)
@@ -365,12 +367,12 @@ class Membership:
 
 
 def forced_out_name(member: int) -> str:
-    """A ban of this name, which no member can have, records that --force-new-cluster has removed the member."""
+    """The name whose ban records that --force-new-cluster has removed the member. No member can have it."""
     return f"\0forced out {member:x}"
 
 
 def _ban_id(name: str) -> int:
-    """A ban is stored as a removed ID, which older releases keep and a restore drops. No peer URL begins with NUL."""
+    """The removed ID that stores a ban: older releases keep it, and a restore drops it. No peer URL begins with NUL."""
     return _first_8_bytes(b"\0" + name.encode())
 
 

@@ -209,7 +209,7 @@ def _destination(settings: Settings, flags: dict[str, Any]) -> Settings:
 
 
 async def _run(shell_command: str) -> None:
-    """Raises Failed if the command fails."""
+    """Run the --stop-command. Raises Failed if it fails."""
     # Run by a shell, as its help says. This adds no risk: the user could run the same command directly.
     done = await trio.run_process(shell_command, shell=True, check=False, stdin=subprocess.DEVNULL)  # noqa: S604
     if done.returncode:

@@ -17,7 +17,7 @@ DROPPED: Final = "trimaran.dropped"
 
 
 class PluginFlag(click.Option):
-    """Its name is the keyword of a setting, or `transport`."""
+    """A flag that selects plugins. Its name is the keyword of a setting, or `transport`."""
 
     def add_to_parser(self, parser: Any, ctx: click.Context) -> None:  # noqa: ARG002
         parser.add_option(obj=self, opts=self.opts, dest=self.name, action="append")
@@ -34,7 +34,7 @@ class PluginFlag(click.Option):
 
     def _warn(self, ctx: click.Context, earlier: list[str], last: str) -> None:
         def plugins(text: str) -> list[str]:
-            """The options of a token plugin may be secret."""
+            """The plugin names in a value, without a token plugin's options, which may be secret."""
             return list(PLUGINS.parse(text.partition(",")[0] if self.name == "auth_token" else text))
 
         dropped = dict.fromkeys(each for text in earlier for each in plugins(text) if each not in plugins(last))

@@ -85,7 +85,7 @@ def _option(option: OptionField) -> dict[str, Any]:
 
 
 def _json_value(default: Any) -> Any:
-    """JSON has no sets, objects or infinity."""
+    """An option's default without secrets, converted for JSON, which has no sets, objects or infinity."""
     text = json.dumps(
         default, default=lambda each: sorted(each, key=str) if isinstance(each, Set) else str(each), skipkeys=True
     )

@@ -141,7 +141,7 @@ def _password(file: BinaryIO | None) -> bytes | None:
 
 
 def _lines(target: Path, salvaged: Salvaged) -> Iterator[str]:
-    """Keys are always quoted, so that none can pass for a line of the report."""
+    """Yield the report as text. Keys are always quoted, so that none can pass for a line of the report."""
     restored, compacted, report = salvaged
     yield from (f"damage: {printable(error)}" for error in report.errors)
     for (main, sub), key in sorted(report.lost_records.items()):
@@ -171,7 +171,7 @@ def _verdict(report: Report) -> str:
 
 
 def _as_json(salvaged: Salvaged) -> dict[str, Any]:
-    """Keys are in base64, as in the JSON of every other command."""
+    """The report as JSON. Keys are in base64, as in the JSON of every other command."""
     restored, compacted, report = salvaged
     return {
         "complete": report.is_complete,

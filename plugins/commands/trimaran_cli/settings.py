@@ -129,7 +129,7 @@ class _FileOption(click.Option):
 
 
 def file_flag(callback: Callable[..., Any], text: str) -> Callable[[F], F]:
-    """The command gets the file's tables as `plugin_options`."""
+    """The `--config-file` flag. The command gets the file's tables as `plugin_options`."""
     return click.option(
         "--config-file",
         "plugin_options",
@@ -196,7 +196,7 @@ def _take_fallbacks(ctx: click.Context) -> None:
 
 
 def _take_health_socket(ctx: click.Context) -> None:
-    """The health check reads the same variable, so it overrides the file."""
+    """Set the health socket from its variable, overriding the file: the health check reads the same variable."""
     if path := os.environ.get(SOCKET_VARIABLE):
         tables = ctx.params["plugin_options"] or {}
         ctx.params["plugin_options"] = with_option(tables, "frontend.etcd.health_socket", path)
@@ -313,7 +313,7 @@ def take_file(
 
 
 def warn_of_unused_member_settings(ctx: click.Context, *, into_log: bool) -> None:
-    """A file without `[members]` may describe the old member, so a new one takes only its plugins from it.
+    """Warn of unused settings. A file without `[members]` may describe the old member, so only its plugins are used.
 
     `into_log`: the new cluster is created in a shared log, where a member's name, directories and URLs do not matter.
     Raises UsageError if the file would put the data in the wrong place.
@@ -346,7 +346,10 @@ def members_file(ctx: click.Context) -> Path | None:
 
 
 def _needs_member(ctx: click.Context) -> bool:
-    """A file that only a variable names may be meant for another command, unless this one creates a member."""
+    """Whether the file must describe this member.
+
+    A file that only a variable names may be meant for another command, unless this one creates a member.
+    """
     names = {param.name for param in ctx.command.params}
     is_named = ctx.get_parameter_source("plugin_options") is ParameterSource.COMMANDLINE
     return "name" in names and (is_named or "initial_cluster" in names)
@@ -382,7 +385,7 @@ def not_followed(ctx: click.Context) -> list[str]:
 
 
 def _overridden_protections(ctx: click.Context) -> list[str]:
-    """The values are not shown, because a plugin's options may be secret."""
+    """A warning for each override that may protect less. It omits the values: a plugin's options may be secret."""
     return [
         f"{source}: overridden by {source_of(ctx, option)}, which may protect less"
         for name, option in _options(ctx).items()

@@ -158,7 +158,7 @@ def sim(
 
 
 def _run_seeds(seeds: range, settings: RunSettings, jobs: int, digest: bool, runs_max: int) -> bool:
-    """Returns whether a run violated an invariant."""
+    """Run the seeds, up to the first failure. Returns whether a run violated an invariant."""
     began, simulated_s, cpu_s, operations, done, unsure = time.monotonic(), 0.0, 0.0, 0, 0, 0
     with click.progressbar(
         length=len(seeds), label=f"{settings.members} members", file=sys.stderr, show_pos=True
@@ -217,7 +217,7 @@ def _results(seeds: range, settings: RunSettings, jobs: int, digest: bool) -> It
 
 
 def _run_one(seed: int, settings: RunSettings, digest: bool) -> Result:
-    """Collects garbage only between runs: a run leaves 2 MB of cycles, and searching them took 5 % of its time."""
+    """Run one seed without garbage collection: a run leaves 2 MB of cycles, and searching them took 5 % of its time."""
     began = time.process_time()
     gc.freeze()
     gc.disable()

@@ -202,7 +202,7 @@ class EtcdFrontend:
     # ---- revoked certificates
 
     def auth_changed(self) -> None:
-        """Called before changed permissions are first used: they may be meant for the successor of a revoked certificate."""
+        """Disconnect revoked certificates before changed permissions, perhaps meant for their successors, are used."""
         self._close_revoked()
 
     async def _watch_revocations(self, shared: FrontendState) -> None:
@@ -221,7 +221,7 @@ class EtcdFrontend:
     # ---- accepting
 
     def add_listener(self, listener: Listener) -> None:
-        """The listener is not listed in `urls`. After `drain`, it is only closed."""
+        """Accept clients on another listener, without listing it in `urls`. After `drain`, it is only closed."""
         self._listeners.append(listener)
         if self._accepting.cancel_called:
             listener.close()

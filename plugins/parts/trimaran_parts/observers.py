@@ -118,7 +118,7 @@ class ObserverQueue:
         return self.waiting >= times * EVENTS_MAX or self._added_bytes - self._removed_bytes >= times * BYTES_MAX
 
     def is_behind(self) -> bool:
-        """Logs when the observer falls behind."""
+        """Whether the observer is slow or failing. Logs when it falls behind."""
         since = self._busy_since
         slow = self._is_full() or (since is not None and self._system.monotonic() - since > STALLED_S)
         if slow and not self._warned:

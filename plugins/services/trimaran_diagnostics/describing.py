@@ -24,7 +24,7 @@ class Descriptions:
         serve(activity, _DESCRIBE, pb.DescribeRequest, self._own)
 
     def handle(self, call: ServiceCall, request: pb.DescribeRequest) -> Waiting[pb.DescribeResponse]:
-        """A member has read its clock at some time between the request and the last response."""
+        """Collect descriptions and clock offsets. Each clock was read between the request and the last response."""
         activity, response = self._activity, pb.DescribeResponse()
         asked_at, began = activity.unix_time(), activity.now()
         parts = yield from ask(call, activity, _DESCRIBE, request, response, is_valid=_describes)
@@ -45,7 +45,7 @@ class Descriptions:
 
 
 def _describes(member_id: int, part: pb.DescribeResponse) -> bool:
-    """Checks only what `Descriptions.handle` uses: the other fields may be those of another release."""
+    """Whether `part` describes that member. Checks only what `Descriptions.handle` uses: the rest varies by release."""
     try:
         (description,) = part.descriptions
         return description.member_id == member_id and isinstance(json.loads(description.json)[_READ_AT], int | float)

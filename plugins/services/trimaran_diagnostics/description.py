@@ -146,7 +146,7 @@ def _settings(activity: Activity) -> dict[str, str]:
 
 
 def _name(plugin: object) -> str:
-    """An embedding program may pass a declaration or a function instead of a name."""
+    """A plugin's name, even if an embedding program has passed a declaration or a function instead."""
     if isinstance(plugin, str):
         return plugin
     return str(getattr(plugin, "name", None) or getattr(plugin, "__name__", type(plugin).__name__))
@@ -157,7 +157,7 @@ def _options(activity: Activity, table: str) -> dict[str, Any]:
 
 
 def _backup_interval_s(activity: Activity) -> float:
-    """0 for the default."""
+    """The configured backup interval; 0 for the default."""
     return float(_options(activity, "tasks.backup").get("interval_s", 0))
 
 
@@ -178,7 +178,7 @@ def _client_listeners(activity: Activity) -> Iterator[dict[str, Any]]:
 
 
 def _peer_listeners(activity: Activity) -> Iterator[dict[str, Any]]:
-    """Omits transports with keys, and those of plugins, which may authenticate in any way."""
+    """Describe the peer listeners, except transports with keys, and plugins', which may authenticate in any way."""
     tls = activity.config.peer_tls
     for url in activity.config.listen_peer_urls:
         parts = urlsplit(url)
@@ -208,7 +208,7 @@ def _certificate_files(activity: Activity) -> Iterator[tuple[str, str]]:
 
 
 def _certificate(flag: str, path: str) -> dict[str, Any]:
-    """A chain ends with its first certificate to expire. A bundle of CAs may keep old ones, so it ends with its last."""
+    """Describe a file's validity by its first certificate to expire; by the last for CAs, as old ones may be kept."""
     from cryptography import x509
 
     try:

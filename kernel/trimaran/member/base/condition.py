@@ -35,7 +35,7 @@ from typing import Final
 
 
 class Condition(Enum):
-    """The names are part of the protocol between members."""
+    """Whether a member is serving, or why it is not. The names are part of the protocol between members."""
 
     SERVING = auto()
     BLOCKED = auto()

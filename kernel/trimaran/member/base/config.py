@@ -58,7 +58,7 @@ class SharedSettings:
 
 @dataclass(frozen=True, slots=True)
 class MemberConfig(SharedSettings):
-    """Times are seconds, sizes bytes. `auto_compaction_retention` 0 means none."""
+    """A member's settings. Times are seconds, sizes bytes. `auto_compaction_retention` 0 means none."""
 
     name: str = "default"
     heartbeat_s: float = 0.1

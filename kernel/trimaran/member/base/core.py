@@ -29,7 +29,7 @@ class MemberRandomness(Protocol):
 
 
 class MemberCore:
-    """Anyone may read the attributes; only the methods of this class and of `Member` change them."""
+    """The state that a member's parts share. Anyone may read it; only this class and `Member` change it."""
 
     def __init__(
         self,

@@ -46,7 +46,7 @@ class MemberHost(Protocol):
 
 
 class ManualHost:
-    """For a member that its owner drives by hand: time advances only with ticks, and events are dropped."""
+    """The host of a member that its owner drives by hand: time advances only with ticks, and events are dropped."""
 
     def __init__(self, timers: Timers) -> None:
         self._timers = timers

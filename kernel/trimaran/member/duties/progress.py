@@ -46,7 +46,7 @@ def propose_nothing(member: Member) -> None:
 
 
 class Disk(Protocol):
-    """Implemented by runtime.storage.persistence.Persistence."""
+    """The writes in progress, as the monitor sees them. Implemented by runtime.storage.persistence.Persistence."""
 
     @property
     def is_writing(self) -> bool: ...
@@ -55,7 +55,7 @@ class Disk(Protocol):
 
 
 class ProgressMonitor:
-    """`disk` is None if the log is elsewhere. `hand_over` begins to transfer the leadership.
+    """Detects stalled writes and lag. `disk` is None if the log is elsewhere. `hand_over` starts a leader transfer.
 
     `on_blocked` is called with the reason when writes stop committing, and with "" when they resume.
     """
@@ -154,7 +154,7 @@ class ProgressMonitor:
         return max(status.commit, status.pending_commit)
 
     def _limit_s(self, disk: Disk) -> float:
-        """One earlier stall does not make a disk count as slow, once a fast write has followed."""
+        """How long a write may take. One earlier stall does not raise the limit once a fast write has followed."""
         election_s = self._member.config.election_s
         usual_s = max(self._writes_s[-1], sorted(self._writes_s)[-2])
         slow_s = min(_SLOW_FACTOR * usual_s, _SLOW_ELECTIONS_MAX * election_s)

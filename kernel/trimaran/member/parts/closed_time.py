@@ -46,7 +46,7 @@ def last_second(entries: Sequence[Entry]) -> int:
 
 
 def time_left_s(lease: Lease, machine: Machine, last_run: LastRun, now: Deadline) -> float:
-    """Negative if the lease is overdue, and infinite if that cannot be determined safely."""
+    """The time that a lease has left at a start; negative if overdue, infinite if it cannot be determined safely."""
     may_be_held = last_run.has_local_clients or (lease.may_be_lock and last_run.had_network)
     deadline = lease.deadline
     if deadline is None:
@@ -75,5 +75,5 @@ def _estimated_end(lease: Lease, machine: Machine, last_run: LastRun) -> float:
 
 
 def _after(second: int | None, duration_s: int) -> float:
-    """Recorded seconds are rounded down, so the duration counts from the end of the second."""
+    """The time `duration_s` after the end of `second`, which was rounded down; infinite if that is unknown."""
     return second + 1 + duration_s if second else inf

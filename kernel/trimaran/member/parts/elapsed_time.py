@@ -40,7 +40,7 @@ _CHECKPOINT_LAG: Final = 0.02
 
 
 class ElapsedTime:
-    """`in_this_turn` is the member's."""
+    """Tracks lease deadlines, so that time counts while a store is closed or asleep. `in_this_turn` is the member's."""
 
     def __init__(
         self,
@@ -73,7 +73,7 @@ class ElapsedTime:
     # -- events
 
     def take_over(self) -> None:
-        """The timers have just been started."""
+        """Set when each tracked lease ends. Call this right after the timers have been started."""
         member = self._member
         self._is_alone = member.is_alone
         # If it has followed another leader, the store was not closed, and the deadlines are by that member's clocks.
@@ -108,7 +108,7 @@ class ElapsedTime:
         self._save()
 
     def _woke(self, now: float) -> None:
-        """The clocks of etcd's clients stop during a sleep, so a member that may have such clients spares their leases."""
+        """Shorten leases after a sleep, except those that etcd's clients may hold: their clocks stop during a sleep."""
         for lease in self.timers.lessor.all():
             if lease.is_ttl:
                 if lease.ends_at > now:
@@ -136,7 +136,7 @@ class ElapsedTime:
                 self._unsaved[lease.id] = lease
 
     def _granted(self, lease: Lease) -> None:
-        """The lease's deadline is stored at the next tick, so a lock that is released before then costs no entry."""
+        """Track a new lease. Its deadline is stored at the next tick, so a lock released before then costs no entry."""
         if self._restart(lease) and lease.deadline is None:
             self._unsaved[lease.id] = lease
 
@@ -146,7 +146,7 @@ class ElapsedTime:
             self._in_this_turn(self._save)
 
     def _restart(self, lease: Lease) -> bool:
-        """Returns whether the lease is tracked."""
+        """Restart the lease's full TTL if it is tracked. Returns whether it is."""
         if not self._tracks(lease):
             return False
         lease.ends_at = self._member.host.boot_time() + lease.ttl
@@ -189,7 +189,7 @@ class ElapsedTime:
         return max(abs(stored.unix_ms - wanted.unix_ms), abs(stored.boot_ms - wanted.boot_ms)) <= 1000 * _TOLERANCE_S
 
     def with_deadlines(self, checkpoints: list[Checkpoint]) -> list[Checkpoint]:
-        """Every checkpoint needs this, because one without a deadline removes the stored one."""
+        """Add the leases' deadlines. Every checkpoint needs this: one without a deadline removes the stored one."""
         found = [(self.timers.lessor.get(each.lease), each.remaining_s) for each in checkpoints]
         return [Checkpoint(lease.id, left_s, self._deadline(lease)) for lease, left_s in found if lease is not None]
 

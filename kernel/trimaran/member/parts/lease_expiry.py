@@ -36,7 +36,10 @@ _REDIAL_ELECTIONS: Final = 2
 
 
 class LeaseExpiry:
-    """`confirm_leadership` and `next_turn` are the member's. `expired` gets the outcome of each entry that it proposes."""
+    """Revokes expired leases and saves checkpoints, on the leader.
+
+    `confirm_leadership` and `next_turn` are the member's. `expired` gets the outcome of each entry that it proposes.
+    """
 
     def __init__(
         self,

@@ -28,7 +28,7 @@ _ROUND_LEASES: Final = 1_000
 
 
 class OverdueLeases:
-    """Times are the boot clock's. `expired` gets the outcome of each entry that it proposes."""
+    """Expires a lone member's leases by the boot clock. `expired` gets the outcome of each entry that it proposes."""
 
     def __init__(self, requests: LeaderRequests, next_turn: Wait, expired: Callable[[ApplyResult], None]) -> None:
         self._requests = requests
@@ -45,7 +45,7 @@ class OverdueLeases:
         heappush(self._scheduled, (lease.ends_at, lease.id))
 
     def clear(self) -> None:
-        """The member no longer leads alone."""
+        """Forget all scheduled and overdue leases, because the member no longer leads alone."""
         self._scheduled, self._overdue = [], {}
 
     @property
@@ -78,7 +78,7 @@ class OverdueLeases:
             self._expire()
 
     def _lease_of(self, entry: tuple[float, int]) -> Lease | None:
-        """None if the lease has been renewed or has ended since."""
+        """The lease of a scheduled entry; None if it has been renewed or has ended since."""
         lease = self._member.machine.lessor.get(entry[1])
         return lease if lease is not None and lease.ends_at == entry[0] else None
 
@@ -98,7 +98,7 @@ class OverdueLeases:
         self._overdue[lease.id] = lease
 
     def _is_overdue(self, lease_id: int, now: float) -> bool:
-        """An overdue lease joins the next round, so that a request for one key does not wait for a long backlog."""
+        """Whether the lease is overdue. If so it joins the next round, so its request does not wait for a backlog."""
         lease = self._member.machine.lessor.get(lease_id)
         if lease is None or lease.ends_at > now or not (lease.is_ttl or lease_id in self._overdue):
             return False
@@ -125,7 +125,7 @@ class OverdueLeases:
             run(self._rounds())
 
     def _rounds(self) -> Steps:
-        """Continues while requests wait or there is a backlog. Other leases wait for the next tick, to share an entry."""
+        """Run rounds while requests wait or there is a backlog. Other leases wait for a tick, to share an entry."""
         while self._is_expiring:
             has_backlog = len(self._overdue) >= _ROUND_LEASES
             error: ApiError | None = yield from self._round()

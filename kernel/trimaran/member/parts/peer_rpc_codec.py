@@ -21,7 +21,7 @@ _HEAD: Final = Struct(">BBQQQ")  # type, method, receiver, sender, number
 
 
 class PeerMethod(IntEnum):
-    """The comments give the bodies of request and response. The numbers are part of the protocol and never change."""
+    """The RPCs between members, commented as request -> response. The numbers are in the protocol and never change."""
 
     LEASE_RENEW = 1  # lease ids (one before version 3.7.4) -> the remaining seconds of each; 0: no such lease
     LEASE_TIME_TO_LIVE = 2  # LeaseTimeToLiveRequest -> LeaseTimeToLiveResponse without its header

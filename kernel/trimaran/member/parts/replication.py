@@ -58,7 +58,7 @@ class Replication(Protocol):
 
 
 class LocalLog:
-    """Applied entries are kept for a while, for members that lag a little. `size_bytes` is the log's size in memory."""
+    """A member's own log. It keeps applied entries a while for lagging members. `size_bytes` is its size in memory."""
 
     def __init__(self, order: Order, config: MemberConfig) -> None:
         consensus = order.consensus

@@ -52,7 +52,9 @@ _SUCCEEDED: Final = b"\x10\x01"
 
 
 class ServedCall:
-    """Attributes:
+    """One call on its way through the member's pipeline.
+
+    Attributes:
     outer: the frontend's call.
     data: the request's own bytes.
     who: the user that its proposals are logged with.
@@ -118,7 +120,7 @@ class ServedCall:
 
     @property
     def address(self) -> str:
-        """For operators. Like `user`, it is read while entries are applied, so a frontend's mistake must not raise."""
+        """The caller's address, for operators. Like `user`, it is read during apply: frontend bugs must not raise."""
         peer = getattr(self.outer, "peer", "")
         return str(getattr(peer, "label", peer))
 
@@ -158,7 +160,7 @@ class ServedCall:
 
     @property
     def generation(self) -> int:
-        """Changes whenever permissions may have."""
+        """A number that changes whenever permissions may have changed."""
         return self.access.callers.generation
 
     @property
@@ -173,7 +175,7 @@ class ServedCall:
         self.who, self._generation = who, self.access.callers.generation
 
     def authorized_without_check(self) -> None:
-        """While auth is off. It may be on by the time that a proposal is applied."""
+        """Authorize the call while auth is off. It may be on by the time that a proposal is applied."""
         if isinstance(self.outer, InProcess):
             self.who = MEMBER
 
@@ -225,7 +227,7 @@ class ServedCall:
             self.record.details[name] = value
 
     def logged_in(self, token: str) -> None:
-        """The event of a login names the user of the new token."""
+        """Attribute a login's event to the user of the new token."""
         if self.record is not None:
             self.record.principal = self.access.callers.token_principal(token, self.outer.peer)
 
@@ -312,7 +314,7 @@ class ServedCall:
             self.report("", len(message))
 
     def reply_long(self, message: LongMessage) -> None:
-        """For a read. The message must not be used afterwards."""
+        """Respond to a read with a long message, which must not be used afterwards."""
         self.key_count = message.key_count
         size_bytes = message.size
         self._end(_OK, "", b"" if self.record is None else message.start(), size_bytes)
@@ -352,7 +354,7 @@ class ServedCall:
         self.fail(error)
 
     def _end(self, outcome: Outcome, error: str, response: bytes, size_bytes: int) -> bool:
-        """Returns whether the response has to wait until observers have recorded the call."""
+        """Mark the call as ended. Returns whether the response has to wait until observers have recorded the call."""
         if self.ended:
             return False
         self.ended = True
@@ -398,7 +400,7 @@ class ServedCall:
 
 
 class _HeldResponse:
-    """If the observer takes too long, the client gets a timeout: the write has been applied, but is not acknowledged."""
+    """A response that waits for observers. If they are too slow, the client gets a timeout for an applied write."""
 
     def __init__(self, call: ServedCall, respond: Callable[[], None], size_bytes: int) -> None:
         self._call = call
@@ -455,7 +457,7 @@ class CallRecord:
         return None if expiring is None else grant_request(self.principal, expiring)
 
     def decided(self, plugin: str, reason: str, failure: Outcome | None = None) -> None:
-        """If the call fails now, its outcome is `failure`: a service may pass the error on in another form."""
+        """Record a plugin's decision. If the call fails now, its outcome is `failure`, even if the error changes."""
         self.plugin, self.reason, self._failure = plugin, reason, failure
 
     def failure(self, error: ApiError) -> Outcome:

@@ -135,7 +135,7 @@ class Primary:
         return [_NEEDS_LOG if lease in changed else self._renew(lease) for lease in leases]
 
     def _renew_all(self, leases: list[int]) -> Generator[Wait, Any, list[int]]:
-        """Responds as soon as one of the leases has a result. The caller asks again for the others."""
+        """Renew the leases, and return as soon as one has a result. The caller asks again for the others."""
         member, deadline = self._member, inf
         while True:
             yield from lead(member)

@@ -291,7 +291,7 @@ def _check_timers(heartbeat_s: float, election_s: float) -> None:
 
 
 def _check_address(setting: str, url: str) -> None:
-    """This URL is given to other members and clients, so it must have a host and a port that they can reach."""
+    """Check that a URL for other members and clients has a valid host and port."""
     try:
         parts = urlsplit(url)
         has_port = (parts.port or 0) >= 0  # or ValueError

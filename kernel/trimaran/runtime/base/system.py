@@ -37,7 +37,7 @@ def _boot_id() -> int:
 
 
 class System:
-    """The real one. Its clocks may be read on any thread."""
+    """The real clocks, threads and randomness. The clocks may be read on any thread."""
 
     boot_id = 0
 
@@ -54,7 +54,7 @@ class System:
         return Worker("-".join(filter(None, ("trimaran", purpose, label))), arrivals)
 
     async def run_on_thread(self, job: Callable[[], T], limiter: trio.CapacityLimiter | None) -> T:
-        """If the wait is cancelled, the job continues, and keeps its place in the limiter."""
+        """Run `job` on a thread. If the wait is cancelled, the job continues, and keeps its place in the limiter."""
         return await trio.to_thread.run_sync(job, abandon_on_cancel=True, limiter=limiter)
 
     def watchdog(self, purpose: str, watch: Callable[[], None]) -> None:

@@ -82,7 +82,10 @@ class Incarnation(Enum):
 
 
 class Facts(NamedTuple):
-    """`has_peers`: it knows another member. `log` counts once the state is read, and the last two once it is LOADED."""
+    """What decides how a member starts.
+
+    `has_peers`: it knows another member. `log` counts once the state is read, and the last two once it is LOADED.
+    """
 
     state: State
     mark: Mark
@@ -147,7 +150,7 @@ def _repair(facts: Facts, config: NodeConfig) -> Step | Refusal:
 
 
 def _without_data(facts: Facts, config: NodeConfig) -> Step | Refusal:
-    """A joining member may have voted before it received the state, but it cannot have entries."""
+    """Decide how a member without a state starts. A joining one may already have voted, but cannot have entries."""
     asks = config.initial_cluster_state == AUTO
     if facts.mark is not Mark.NONE:
         return Refusal.REPAIR_INTERRUPTED

@@ -207,7 +207,7 @@ class Exchange:
         await self._snapshots.receive(link, sender)
 
     async def send_state(self, link: Link, receiver: int) -> None:
-        """Replaces an earlier transfer to the same member, which may be gone without having closed its link."""
+        """Send the state for a repair. Cancels an earlier transfer to that member, whose link may be dead but open."""
         if receiver in self._repairs:
             self._repairs[receiver].cancel()
         with trio.CancelScope() as self._repairs[receiver]:

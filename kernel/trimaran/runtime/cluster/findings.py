@@ -15,7 +15,7 @@ from trimaran.state.membership import Membership, initial_members
 
 
 class Findings:
-    """The start sets `contents`, `machine` and `mark` as it proceeds. Methods raise StorageError."""
+    """What a start finds on disk; it sets `contents`, `machine` and `mark` as it goes. Methods raise StorageError."""
 
     def __init__(self, resources: Resources, contents: LogContents) -> None:
         self._config, self._stores, self._path = resources.config, resources.stores, resources.config.data_dir
@@ -39,7 +39,7 @@ class Findings:
 
     @property
     def own(self) -> identity.Identity:
-        """Earlier releases restored directories without the file `member`. The ID then follows from the settings."""
+        """This member's IDs; from the settings if an earlier release restored it without the file `member`."""
         if self._identity is not None:
             return self._identity
         config = self._config
@@ -89,7 +89,7 @@ class Findings:
         return Listing.NAME_TAKEN if self._namesake() else Listing.LISTED
 
     def _namesake(self) -> int:
-        """Settings of the first start are ignored later and may have changed. But they must not be another member's."""
+        """The ID of another member with the configured name, or 0. The name may change, but not to another member's."""
         own_id = self.own.member
         return next(
             (each.id for each in self._members.all() if each.id != own_id and each.name == self._config.name), 0

@@ -46,7 +46,7 @@ _ADVICE: Final = "restart without --force-new-cluster, then `member add`"
 
 
 async def force(resources: Resources, contents: LogContents, machine: Machine, own_id: int) -> LogContents:
-    """Returns the log's new contents. Raises ConfigError, with nothing changed, or StorageError."""
+    """Apply --force-new-cluster; returns the log's contents. Raises ConfigError (nothing changed) or StorageError."""
     config, stores, log = resources.config, resources.stores, resources.host.log
     others, own = _members_at(machine, contents.entries, own_id)
     mark, name = config.data_dir / _FILE, f"member {own_id:x}\ncluster {machine.members.cluster_id:x}\n".encode()
@@ -112,7 +112,7 @@ async def _sign_of_life(resources: Resources, machine: Machine, own: MemberInfo,
 
 
 def working(rosters: dict[int, Roster], own_id: int) -> str:
-    """`rosters` has the responses of the other members.
+    """Why the other members, which sent `rosters`, count as a working cluster; empty if they do not.
 
     A majority without a leader is electing one, or runs a release that does not report it.
     """

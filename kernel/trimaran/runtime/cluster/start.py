@@ -166,7 +166,7 @@ class ConsensusEngine:
 
 
 def _warn_if_ignored(config: NodeConfig, machine: Machine, contents: LogContents, log: Logger) -> None:
-    """A member that has removed others, or is adding one, has good reason to list them."""
+    """Warn if --initial-cluster lists peers of a lone member, unless it has removed others or is adding one."""
     is_changing = any(each.kind is EntryKind.CONFIG for each in contents.entries)
     listed = config.initial_peer_urls()
     if len(machine.members) == 1 < len(listed) and not (machine.members.removed() or is_changing):
@@ -314,7 +314,7 @@ def bootstrap(machine: Machine, state: StateStore, initial: Sequence[MemberInfo]
 
 
 def check_contents(contents: LogContents, machine: Machine) -> None:
-    """The log must continue from the applied index without a gap. A state ahead of its log was not written from it."""
+    """Check that the log continues from the applied index. A state ahead of its log was not written from it."""
     last = contents.start_index + len(contents.entries)
     if machine.applied_index < contents.start_index or machine.applied_index > last:
         raise StorageForeignError(f"{mismatch(contents, machine)}. {LOG_ADVICE}")

@@ -46,7 +46,7 @@ class AuthOwner(Protocol):
 
 
 class OpenedPlugins(NamedTuple):
-    """`elsewhere` has the passwords of users without a stored hash, if a plugin gives them."""
+    """The open auth plugins. `elsewhere`, if any, has the passwords of users without a stored hash."""
 
     passwords: Passwords
     tokens: Tokens
@@ -124,7 +124,7 @@ class AuthProviders:
             opened.tokens.use_stamps(partial(_stamp, turns.member))
 
     def _failed(self, error: Exception) -> StatusError:
-        """A bug in a plugin ends the call, not the node.
+        """Log a plugin's exception, and return the client's error: the bug ends the call, not the node.
 
         The client does not get its text, which may quote a password.
         """
@@ -202,7 +202,7 @@ class AuthProviders:
 
 
 def _stamp(member: Member, name: str) -> str:
-    """A restore changes the cluster ID. The password's hash has a secret salt, so its digest allows no guessing."""
+    """Digest the cluster ID, which a restore changes, and the password hash, whose secret salt prevents guessing."""
     user = member.machine.auth.user(name)
     return sha256(b"%x %b" % (member.cluster_id, b"-" if user is None else user.password)).hexdigest()[:32]
 
@@ -270,7 +270,7 @@ class _Opening:
         return tokens if plugin.issues_tokens else CombinedTokens(tokens, self.give(AUTH_TOKENS, "tokens"))
 
     def give_passwords(self, wanted: str | AuthPlugin) -> tuple[Passwords, UserPasswords | None]:
-        """If the plugin has only passwords that are kept elsewhere, the default one checks the stored hashes."""
+        """Open the stored and external password checks. If the plugin lacks the former, the default one is used."""
         plugin = self._plugins.auth(wanted)
         if plugin.open_user_passwords is None:
             return self.give(plugin, "passwords"), None

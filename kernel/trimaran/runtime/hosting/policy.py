@@ -68,7 +68,7 @@ class ObserverHost(Observers, Protocol):
 async def open_policies(
     config: NodeConfig, plugins: Plugins, log: Logger, make_observers: Callable[[], ObserverHost]
 ) -> AsyncIterator[Policies]:
-    """Raises PluginError. At the end, observers get the last events."""
+    """Open the policy plugins for the block. Raises PluginError. At the end, observers get the last events."""
     policies = Policies(log)
     try:
         policies.open(config, plugins, make_observers)
@@ -106,7 +106,7 @@ class Policies:
         self._logged_at: dict[str, float] = {}
 
     def open(self, config: NodeConfig, plugins: Plugins, make_observers: Callable[[], ObserverHost]) -> None:
-        """Raises PluginError."""
+        """Open the configured authorizers, admission checks and observers. Raises PluginError."""
         self.enforces = list(config.authorization) != [RBAC]
         opened = partial(self._opened, config, plugins)
         try:
@@ -153,7 +153,7 @@ class Policies:
             yield name or getattr(function, "__name__", type(function).__name__), result
 
     def make_pipeline(self, member: Member, auth: AuthPort, arrive: Arrive) -> Pipeline:
-        """Call this once. `arrive` runs work from outside a turn, and then the turn."""
+        """Build the request pipeline. Call this once. `arrive` runs work from outside a turn, and then the turn."""
         self.store.member, self._run_outside_turn = member, arrive
         plugins = PolicyPlugins(self, self._links, self.enforces, self._checks, self._observers)
         pipeline = Pipeline(member, auth, plugins, self.system.monotonic)
@@ -174,7 +174,7 @@ class Policies:
 
     @property
     def are_required(self) -> list[bool]:
-        """For each observer, in the order of the configuration."""
+        """Whether each observer is required, in the order of the configuration."""
         return [queue.required for queue in self._queues]
 
     @property
@@ -183,7 +183,7 @@ class Policies:
         return "" if self._observers is None else self._observers.problem
 
     def _arrive(self, work: Callable[[], None]) -> None:
-        """The turn sends the responses, also those for which the member itself has nothing to do."""
+        """Run `work`, and force a turn: it sends the responses, even if the member itself has nothing to do."""
 
         def with_turn() -> None:
             work()
@@ -311,7 +311,7 @@ def _is_deferred(function: Any) -> bool:
 
 
 async def _cancel_after(scope: trio.CancelScope, timeout_s: float) -> None:
-    """In steps, because a pause of the whole process is not the plugin's fault: it uses up only one."""
+    """Cancel `scope` after the timeout. Sleeps in steps, so a pause of the process costs the plugin only one."""
     for _ in range(_TIMEOUT_STEPS):
         await trio.sleep(timeout_s / _TIMEOUT_STEPS)
     scope.cancel()

@@ -40,7 +40,9 @@ class Purpose(IntEnum):
 
 
 class Greeting(NamedTuple):
-    """`cluster` and `sender` are 0 if the sender does not know them yet; `to` is 0 for any member. `version` is that of
+    """The first message on a peer link.
+
+    `cluster` and `sender` are 0 if the sender does not know them yet; `to` is 0 for any member. `version` is that of
     the sender's build, `incarnation` that of its data (identity.py); 0 from an older build. `url` is one of the sender's
     peer URLs, or empty.
     """

@@ -75,12 +75,12 @@ def mark_removed(data_dir: Path, *, by_force: bool = False) -> None:
 
 
 def is_marked_removed(data_dir: Path) -> bool:
-    """The file must exist."""
+    """Whether the identity file, which must exist, marks the member as removed."""
     return _REMOVED in _lines(data_dir)
 
 
 def is_forced_out(data_dir: Path) -> bool:
-    """The file must exist."""
+    """Whether the identity file, which must exist, marks the member as removed by force."""
     return _FORCED_OUT in _lines(data_dir)
 
 

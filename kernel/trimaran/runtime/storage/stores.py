@@ -48,7 +48,7 @@ _MEMORY_PARTS: Final = 4
 
 
 def leftover_data(directory: Path | str, backend: str) -> str:
-    """For a new directory whose store is not empty, because its backend does not use the directory's ID."""
+    """The error text for a new directory whose store has data, because its backend ignores the directory's ID."""
     return (
         f"{directory} is new, but the storage backend {backend!r} has leftover data outside that directory. Nothing was "
         f"overwritten. Choose another location in the options of storage.{backend}, or remove that data "
@@ -77,7 +77,7 @@ class StoreCollectors:
         self._added.pop(role, None)
 
     def all(self) -> list[tuple[str, Collect]]:
-        """May be called while another thread opens a store."""
+        """Each collector with its backend. May be called while another thread opens a store."""
         return [(backend, each) for backend, added in self._added.copy().values() for each in added]
 
 
@@ -109,7 +109,7 @@ class Stores(StoreJobs):
         return None if self.checked is None else self.checked.damage
 
     def distrust(self, error: Exception) -> None:
-        """No more snapshots are taken of this state."""
+        """Mark the state as damaged, so that no more snapshots are taken of it."""
         if self.checked is not None:
             self.checked.damage = self.checked.damage or error
 
@@ -326,7 +326,7 @@ def open_stores(config: NodeConfig, plugins: Plugins, log: Logger | None = None,
 
 
 def value_cache_limit(config: NodeConfig, plugins: Plugins) -> int:
-    """A state in memory has all values there anyway."""
+    """The value cache's limit in bytes. By default there is none for a state in memory, which has all values anyway."""
     if config.value_cache_bytes:
         return UNLIMITED if config.value_cache_bytes < 0 else config.value_cache_bytes
     return SYSTEM.get().memory_bytes() // _MEMORY_PARTS if plugins.storage(config.storage).on_disk else UNLIMITED

@@ -71,7 +71,7 @@ class Survey:
         self._not_described = ""
 
     async def facts(self, urls: Sequence[str], cert_file: str) -> Facts:
-        """`cert_file` is the user's certificate, if any. Raises Failed if no endpoint responds."""
+        """Survey the cluster. `cert_file` is the user's certificate, if any. Raises Failed if no endpoint responds."""
         given = await _gather(partial(self._visit, url) for url in dict.fromkeys(urls))
         entry = _entry(given)
         if entry.has_timed_out:  # so would every other call
@@ -153,7 +153,7 @@ class Survey:
                 subject.readings = subject.readings or [visit.reading]
 
     async def _find(self, subject: _Subject) -> None:
-        """A URL such as 127.0.0.1 may lead to another member from here."""
+        """Visit the member's client URLs, and check who responds: 127.0.0.1, for example, may lead to another one."""
         for visit in await _gather(partial(self._visit, url) for url in subject.client_urls):
             if visit.reading is None:
                 subject.errors.append(f"{visit.url}: {visit.status_error}")
@@ -163,7 +163,7 @@ class Survey:
                 self._add_visited([visit])
 
     async def _list_alarms(self, entry: Visit) -> None:
-        """A status has the alarms without a leader, but some etcd versions give it only to root."""
+        """Get the alarms from the status (no leader needed, but root-only in some etcd versions), or else by RPC."""
         if entry.alarms is not None:
             self._alarms = entry.alarms
             return
@@ -192,7 +192,7 @@ class Survey:
         await _gather(work)
 
     async def _ask_authorizers(self, url: str, subjects: Iterable[_Subject]) -> None:
-        """One member answers for all: if their authorizers differ, that is a finding of its own."""
+        """Ask one member whether anonymous reads are allowed. If the others' authorizers differ, that is a finding."""
         question = Struct()
         question.update({"verb": "read", "rpc": "/etcdserverpb.KV/Range", "anonymous": True})
         question["key"] = b64encode(ANY_KEY).decode()
@@ -271,7 +271,7 @@ class Survey:
         )
 
     def _name(self, subject: _Subject) -> str:
-        """Members on PostgreSQL often share the default name."""
+        """The member's name, with its ID if it is ambiguous: members on PostgreSQL often share the default name."""
         is_shared = subject.name and sum(each.name == subject.name for each in self._subjects.values()) > 1
         return f"{subject.name} ({subject.id:x})" if is_shared else _label(subject)
 
@@ -313,7 +313,7 @@ def _entry(given: Sequence[Visit]) -> Visit:
 
 
 def _advertised_listeners(subject: _Subject, visited_url: str) -> list[Listener]:
-    """Client URLs with the scheme of the visited one share its TLS settings, so they admit the same callers."""
+    """List plain peer URLs, and client URLs with the visited one's scheme, which share its TLS settings and callers."""
     is_secure = visited_url.startswith("https:")
     clients = [Listener("client", each) for each in subject.client_urls if each.startswith("https:") == is_secure]
     return clients + [Listener("peer", each) for each in subject.peer_urls if re.fullmatch("(http|tcp)://[^@]*", each)]
@@ -332,7 +332,7 @@ def _label(subject: _Subject) -> str:
 
 
 def _is_among(url: str, urls: Iterable[str]) -> bool:
-    """An endpoint may lack its scheme."""
+    """Whether `url` is one of `urls`, ignoring the scheme, which an endpoint may lack."""
     return url.split("://")[-1] in {each.split("://")[-1] for each in urls}
 
 

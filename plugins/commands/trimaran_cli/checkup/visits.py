@@ -40,7 +40,7 @@ _ALARM: Final = re.compile(r"(?:memberID:(\d{1,20}) +)?alarm:(\w+)", re.ASCII)
 
 @dataclass(slots=True)
 class Visit:
-    """`reading` is None if neither Status nor /metrics responded. IDs are 0 if unknown.
+    """What one URL reported. `reading` is None if neither Status nor /metrics responded. IDs are 0 if unknown.
 
     `peers` tells for other members, by ID, whether this one is connected to them. `alarms` is None if unknown.
     `has_timed_out` and `is_denied` refer to Status.
@@ -64,7 +64,7 @@ def reason_of(error: ApiError) -> str:
 
 
 class Visitor:
-    """Make one with `visiting`. `client` has the user's credentials, and `stranger` none."""
+    """Queries members. Make one with `visiting`. `client` has the user's credentials, and `stranger` none."""
 
     def __init__(self, settings: Settings, client: RemoteClient, stranger: RemoteClient, login_error: str) -> None:
         self.client = client
@@ -134,13 +134,13 @@ class Visitor:
         return True
 
     async def certificate(self, url: str) -> Certificate:
-        """Raises ProbeFailed."""
+        """Fetch the certificate that `url` presents. Raises ProbeFailed."""
         return await probes.presented_certificate(url, self._unverified, self._settings.dial_timeout)
 
 
 @asynccontextmanager
 async def visiting(settings: Settings, client: RemoteClient) -> AsyncIterator[Visitor]:
-    """`client` is from `client_for(settings)`. Raises AuthFailed."""
+    """Log in if possible, and yield a Visitor. `client` is from `client_for(settings)`. Raises AuthFailed."""
     nameless = replace(settings, user="", password="", auth_jwt_token="")
     hurried = replace(nameless, command_timeout=min(settings.command_timeout, _WITHOUT_LOGIN_S))
     async with client_for(hurried) as without_login, client_for(replace(nameless, cert="", key="")) as stranger:
@@ -149,7 +149,7 @@ async def visiting(settings: Settings, client: RemoteClient) -> AsyncIterator[Vi
 
 
 def client_for(settings: Settings) -> connect:
-    """Members may advertise https although the endpoints use http, so it always has the TLS settings.
+    """A client that always has the TLS settings: members may advertise https although the endpoints use http.
 
     Raises ValueError or OSError for invalid endpoints and files.
     """
@@ -162,7 +162,7 @@ def _context(settings: Settings) -> ssl.SSLContext:
 
 
 async def _log_in(client: RemoteClient) -> str:
-    """Returns the reason if that is impossible now."""
+    """Log in if necessary. Returns why that is impossible now, or ""."""
     assert isinstance(client.backend, RemoteBackend)
     caller = client.backend.caller
     try:

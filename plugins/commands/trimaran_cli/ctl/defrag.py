@@ -101,7 +101,7 @@ def _defragment_directory(
 
 
 async def _defragment(endpoint: str, job: Awaitable[object]) -> int:
-    """Returns the number of failures."""
+    """Await one defragmentation, and print its outcome. Returns the number of failures."""
     began = trio.current_time()
     error = None
     try:

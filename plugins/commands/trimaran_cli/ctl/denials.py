@@ -15,7 +15,10 @@ from trimaran_support.locations import expand_home
 
 
 def profile_step(error: ApiError) -> str:
-    """Empty for other errors and endpoints. It names one endpoint, because `snapshot save` rejects the profile's list."""
+    """Advise the client profile if a data directory's member denied access; empty otherwise.
+
+    The advice names one endpoint, because `snapshot save` rejects the profile's list.
+    """
     endpoints = current_endpoints()
     if not (isinstance(error, PermissionDenied | UserEmpty) and len(endpoints) == 1 and is_directory(endpoints[0])):
         return ""
@@ -38,6 +41,6 @@ def profile_step(error: ApiError) -> str:
 
 
 def show_profile_step(error: ApiError) -> None:
-    """For a command that reports the error itself."""
+    """Print the advice of `profile_step`, for a command that reports the error itself."""
     if step := profile_step(error):
         click.echo(f"Next: {step}", err=True)

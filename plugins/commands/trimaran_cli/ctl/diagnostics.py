@@ -21,7 +21,7 @@ M = TypeVar("M", bound=Message)
 
 
 async def diagnose(client: Client, method: str, request: Message, response: type[M]) -> M:
-    """Raises Failed if the server lacks the service or denies the call, and ApiError otherwise."""
+    """Call a Diagnostics method. Raises Failed if the server lacks the service or denies the call, else ApiError."""
     try:
         data = await client.backend.call(f"/trimaran.Diagnostics/{method}", request.SerializeToString())
     except PermissionDenied as error:
@@ -90,7 +90,7 @@ def members_json(members: Iterable[pb.AskedMember]) -> list[dict[str, Any]]:
 
 
 def record_json(settings: Settings, record: Message, names: Mapping[int, str]) -> dict[str, Any]:
-    """Every field, including zeros. IDs are hexadecimal strings, because many JSON parsers round 64-bit numbers."""
+    """A record as JSON, including zeros. IDs are hexadecimal strings, because many parsers round 64-bit numbers."""
     found: dict[str, Any] = {}
     for field in record.DESCRIPTOR.fields:
         value = getattr(record, field.name)

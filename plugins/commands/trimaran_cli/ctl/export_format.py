@@ -44,7 +44,7 @@ def bytes_field(name: str, data: bytes) -> dict[str, str]:
 
 
 def json_line(fields: Mapping[str, object]) -> str:
-    """Letters of all scripts stay readable; characters that a terminal would not show are escaped."""
+    """Encode one line of JSON. Letters of all scripts stay readable; unprintable characters are escaped."""
     line = json.dumps(fields, ensure_ascii=False)
     if line.isprintable():
         return line
@@ -52,7 +52,7 @@ def json_line(fields: Mapping[str, object]) -> str:
 
 
 def read_keys(reader: JsonReader) -> Iterator[KeyValue]:
-    """Raises ValueError, possibly after the last key: the file is valid only if the iterator ends."""
+    """Yield the file's keys. Raises ValueError, even after the last: the file is valid only if the iterator ends."""
     top: dict[str, Any] = {}
     has_keys = has_values = False
     with closing(Spool[tuple[int, object]]()) as early:

@@ -202,7 +202,7 @@ def command(
 
 
 def current_endpoints() -> tuple[str, ...]:
-    """Those of the running command, for code that has no `Settings`."""
+    """The endpoints of the running command, for code that has no `Settings`."""
     ctx = click.get_current_context(silent=True)
     return _split(ctx.params.get(f"{_PREFIX}endpoints", "") if ctx else "")
 

@@ -45,7 +45,7 @@ async def until_quit_key(work: Callable[[], Awaitable[None]]) -> None:
 
 
 def _has_keyboard() -> bool:
-    """A background job would be stopped if it read from its terminal or changed the settings."""
+    """Whether this is the terminal's foreground job. Any other would be stopped if it read or configured it."""
     with suppress(OSError):  # not the controlling terminal, so there is no job control
         return os.tcgetpgrp(_STDIN) == os.getpgrp()
     return os.isatty(_STDIN)
@@ -59,7 +59,7 @@ async def _cancel_on_key(scope: trio.CancelScope) -> None:
 
 
 async def _follow_job_control() -> None:
-    """After Ctrl-Z, the shell puts the terminal back into line mode."""
+    """Restore cbreak mode when the job continues: after Ctrl-Z, the shell puts the terminal back into line mode."""
     with trio.open_signal_receiver(signal.SIGCONT) as signals:
         async for _ in signals:
             if _has_keyboard():

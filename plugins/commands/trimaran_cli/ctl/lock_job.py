@@ -32,7 +32,7 @@ for number in signal.sigpending():  # a typed signal has no sender; macOS cannot
 
 
 class Job:
-    """Closing `stack` kills its processes and takes the terminal back."""
+    """A program in its own process group. Closing `stack` kills its processes and takes the terminal back."""
 
     def __init__(self, stack: ExitStack) -> None:
         self._stack = stack
@@ -57,7 +57,7 @@ class Job:
         self._founder.wait()
 
     def send(self, number: int) -> bool:
-        """Whether any process got the signal."""
+        """Signal the job's process groups. Returns whether any process got the signal."""
         reached = []
         for group in self.groups:
             with suppress(ProcessLookupError, PermissionError):
@@ -151,7 +151,7 @@ class Job:
             self.forward(signal.SIGKILL if signal.SIGTERM in self._received else signal.SIGTERM)
 
     def _suspend(self, pid: int) -> None:
-        """Returns when the command is continued."""
+        """Suspend `pid`, and resume the job when the command is continued."""
         handler = signal.signal(signal.SIGTSTP, signal.SIG_DFL)
         os.kill(pid, signal.SIGTSTP)
         signal.signal(signal.SIGTSTP, handler)

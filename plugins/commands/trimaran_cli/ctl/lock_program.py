@@ -31,7 +31,10 @@ _CHILDREN_S = 30
 
 
 async def run_program(program: Sequence[str], mutex: Mutex) -> int:
-    """Returns its code as `Popen.wait` does. Raises OSError if it cannot start, and Failed if the lock is lost."""
+    """Run the program while the lock is held.
+
+    Returns its code as `Popen.wait` does. Raises OSError if it cannot start, and Failed if the lock is lost.
+    """
     numbers = [
         *ending_signals(),
         signal.SIGCHLD,

@@ -21,7 +21,10 @@ _BRIEFLY_S: Final = 5.0
 
 
 async def report_of(client: Client, member: int | None = None, path: str = STATUS_PATH) -> KeyReport:
-    """None is the connected member. Raises ApiError; UNIMPLEMENTED for etcd and earlier releases."""
+    """Fetch a key report, by default the connected member's.
+
+    Raises ApiError; UNIMPLEMENTED for etcd and earlier releases.
+    """
     request = Struct()
     if member is not None:
         request["member"] = f"{member:x}"

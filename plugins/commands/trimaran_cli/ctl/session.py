@@ -140,7 +140,7 @@ def failed(error: ApiError, exit_code: int = EXIT_ERROR, template: str = "{}") -
 
 
 def text_of(error: ApiError) -> str:
-    """As in etcdctl: the plain text for an error in etcd's table, and Go's form for any other status."""
+    """Format an error as etcdctl does: plain text for one in etcd's table, and Go's form for any other status."""
     return error.go_text if isinstance(error, errors.StatusError) else error.text
 
 

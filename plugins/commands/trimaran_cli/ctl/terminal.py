@@ -13,7 +13,7 @@ if sys.platform == "win32":
         return await trio.to_thread.run_sync(sys.stdin.buffer.readline, abandon_on_cancel=True)
 
     async def until_quit_key(work: Callable[[], Awaitable[None]]) -> None:
-        """Only Ctrl-C ends it."""
+        """Run `work` without a quit key: only Ctrl-C interrupts it."""
         await work()
 
 else:

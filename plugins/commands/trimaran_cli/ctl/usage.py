@@ -34,7 +34,7 @@ _SILENCE_S: Final = 5.0
 
 @dataclass(slots=True)
 class Usage:
-    """Sizes are those of keys plus values."""
+    """The space that a group of keys takes. Sizes are those of keys plus values."""
 
     keys: int = 0
     live_bytes: int = 0
@@ -90,7 +90,7 @@ class Survey:
         self.revision = pages.revision or pages.store_revision
 
     async def read_history(self, client: Client) -> None:
-        """Each retained change has replaced one version, and a deletion also leaves its key behind.
+        """Add up the history: each retained change has replaced one version, and a deletion also leaves its key.
 
         All keys are watched: only then does an event mark the last revision. etcd 3.4 answers a progress request too
         early while a watch catches up.

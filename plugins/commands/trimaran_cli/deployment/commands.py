@@ -42,7 +42,7 @@ _SOURCE_ADVICE: Final = "\nIf the source needs other options than the members, p
 
 
 def backup_location(text: str) -> str:
-    """A path is made absolute, because each member runs in its own folder."""
+    """Validate a backup location. A path is made absolute, because each member runs in its own folder."""
     is_s3 = re.fullmatch(r"s3://[\w.-]+(/.*)?", text)
     if not text or not text.isprintable() or (":/" in text and not is_s3):
         raise ValueError(f"{text!r} is neither a directory nor s3://BUCKET/PREFIX")

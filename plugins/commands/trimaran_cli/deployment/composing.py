@@ -38,7 +38,7 @@ _NEEDED: Final = {"authorization": "policy", "auth_callers": "certificate"}
 
 
 def compose(backup_url: str, transport: str | None, options: PluginOptions, selected: Mapping[str, Any]) -> Composition:
-    """`selected` has the parsed settings that select plugins, by keyword."""
+    """Work out the cluster's plugins and options. `selected` has the parsed settings that select them, by keyword."""
     plugins, selected = Plugins(), {name: value for name, value in selected.items() if value}
     if "," in selected.get("auth_token", ""):  # in the table, its paths can be made absolute
         selected["auth_token"], *inline = selected["auth_token"].split(",")
@@ -73,7 +73,7 @@ def compose(backup_url: str, transport: str | None, options: PluginOptions, sele
 
 
 def _written(value: Any) -> Any:
-    """Files are written as a list, because the folder's path may have a comma."""
+    """A setting's value for a member's file. Files become a list, because the folder's path may have a comma."""
     if isinstance(value, GivenName):
         return f"{CONFIG_DIR}/{Path(value.source.location).name}"
     if isinstance(value, tuple):

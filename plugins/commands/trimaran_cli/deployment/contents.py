@@ -113,7 +113,7 @@ def peer_certificates(keys: dict[Path, str]) -> list[str]:
 
 
 def uses_tls(transport: TransportPlugin | None) -> bool:
-    """A third-party transport without keys of its own may use the certificates."""
+    """Whether the transport may use the certificates, as any third-party one without keys of its own may."""
     return transport is not None and transport.keys is None and transport.name != "tcp"
 
 
@@ -148,7 +148,7 @@ def _new_data_key() -> str:
 
 
 def pair(stem: Path, credential: Credential) -> dict[Path, str]:
-    """The key comes first, so that a certificate shows that both were written."""
+    """A credential's files, by path. The key comes first, so that a certificate shows that both were written."""
     return {Path(f"{stem}.key"): credential.key, Path(f"{stem}.crt"): credential.certificate}
 
 

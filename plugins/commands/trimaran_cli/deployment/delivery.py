@@ -64,7 +64,7 @@ echo Done.
 
 
 def parcel_of(member: MemberFolder, label: str) -> Path:
-    """The parcel is outside the member's folder, which may be copied again later."""
+    """The path of a member's restored data. It is outside the member's folder, which may be copied again later."""
     return member.folder.parents[1] / RESTORED_FOLDER / member.name / f"restore-{label}"
 
 

@@ -37,7 +37,7 @@ _REVOCATION_LISTS: Final = ("ca.crl", "peer-ca.crl")
 
 
 class MemberFolder:
-    """Relative paths, as releases before 0.5 wrote them, are relative to the folder, in which the member runs.
+    """A member's folder and settings. Relative paths (before 0.5) start at the folder, in which the member runs.
 
     If the folder is lost, `listed_in` is another member's file, which stands in for its own.
     """
@@ -60,13 +60,13 @@ class MemberFolder:
 
     @cached_property
     def loaded_config(self) -> NodeConfig:
-        """Unlike `config`, it has loaded all files of plugins. Raises PluginError."""
+        """Like `config`, but with all files of plugins loaded. Raises PluginError."""
         with chdir(self.file.parent):
             return resolve(self._settings).config
 
     @cached_property
     def transport(self) -> TransportPlugin | None:
-        """None over a shared log."""
+        """The plugin for peer links; None over a shared log."""
         if Plugins().order(self.config.order).open_consensus is None:
             return None
         scheme = scheme_of(self.config.initial_advertise_peer_urls[0])
@@ -125,7 +125,7 @@ class Deployment:
 
     @cached_property
     def removed(self) -> list[MemberFolder]:
-        """The newest first. The file of a member that was removed long ago may no longer be valid."""
+        """The folders of removed members, newest first. Skips those whose file is no longer valid."""
         found = []
         for path in sorted(self.directory.glob(f"{REMOVED_FOLDER}/*/{CONFIG_FILE}"), reverse=True):
             with suppress(ValueError, StartupError):
@@ -147,7 +147,7 @@ class Deployment:
         return [each.client_url for each in self.listed]
 
     def disagreement(self) -> str | None:
-        """A folder misses changes while it is away, or if a command is interrupted."""
+        """Describe how the members' access rules differ, if a folder was away or a command interrupted; else None."""
         first, *others = [each for each in self.members if REMOVAL_MARK not in each.marks] or self.members
         expected = _access_rules(first)
         for other in others:
@@ -160,7 +160,7 @@ class Deployment:
 
 
 def _access_rules(member: MemberFolder) -> dict[str, object]:
-    """An unreadable file counts as empty: the commands that need it report the error."""
+    """Read a member's policy and revocations. An unreadable file counts as empty: commands that need it report it."""
     rules: dict[str, object] = dict.fromkeys(("their policy", revoked_keys.FILE_NAME, *_REVOCATION_LISTS))
     with suppress(StartupError):
         rules[revoked_keys.FILE_NAME] = revoked_keys.read_revoked_keys(member.folder / revoked_keys.FILE_NAME)
@@ -183,7 +183,7 @@ def read_toml(path: Path) -> Any:
 
 @contextmanager
 def maintaining(directory: Path, *, is_restore: bool = False) -> Iterator[Deployment]:
-    """For one command at a time. Turns its failures into messages."""
+    """Lock and load a cluster's directory for one command, and turn its failures into messages."""
     try:
         require_complete(directory)
         if not (profile := directory / PROFILE.parent).is_dir():

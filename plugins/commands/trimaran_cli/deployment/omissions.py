@@ -31,7 +31,7 @@ _ALWAYS = (_POLICY, "auth_callers=certificate")
 
 
 def omission_lines(source: Source, config: NodeConfig, *, has_backup_url: bool) -> Iterator[str]:
-    """`config` is that of a new member."""
+    """Yield a line for each setting that is not carried over. `config` is that of a new member."""
     for what, remedy in _omissions(source, config, has_backup_url):
         yield escaped(f"Not carried over: {what}. To keep it, {remedy}")
     if source.record is None:
@@ -68,7 +68,7 @@ def _omissions(source: Source, config: NodeConfig, has_backup_url: bool) -> Iter
 
 
 def _plugins(record: Record, earlier: list[str], selected: list[str], config: NodeConfig) -> Iterator[tuple[str, str]]:
-    """A flag lists all plugins of its kind, because only its last occurrence counts."""
+    """Yield omitted plugins with their remedies. A flag lists all of its kind: only its last occurrence counts."""
     replaceable = omitted(earlier, selected, [name for name in selected if name not in _ALWAYS])
     for name in (each for each in earlier if each not in selected):
         setting, plugin = selection_of(name)
@@ -111,5 +111,5 @@ def _terms(path: Path) -> Mapping[str, str]:
 
 
 def _path(terms: Mapping[str, str], name: str, placeholder: str) -> str:
-    """Any other value, such as a URL, is hashed."""
+    """The recorded path, or else `placeholder`: any other value, such as a URL, is recorded as a hash."""
     return terms[name] if terms.get(name, "").startswith("/") else placeholder

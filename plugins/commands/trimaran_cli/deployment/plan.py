@@ -47,7 +47,7 @@ class Member:
 
     @property
     def listen_host(self) -> str:
-        """A machine often resolves its own name to a loopback address, so a named member listens on all addresses."""
+        """The address to listen on. For a DNS name it is 0.0.0.0: a machine often resolves its own name to loopback."""
         try:
             return str(ip_address(self.host))
         except ValueError:
@@ -56,7 +56,7 @@ class Member:
 
 @dataclass(frozen=True)
 class Composition:
-    """`settings` are further lines for each member's file. `transport` is None over a shared log.
+    """A cluster's plugins. `settings` are extra lines for each member's file. `transport` is None over a shared log.
 
     `files` are the plugins' files for each member's folder, by name. `needs_backup_key`: a third party's wrapper may encrypt.
     """
@@ -84,7 +84,7 @@ def plan_members(hosts: Sequence[str], port: int) -> list[Member]:
 
 
 def parse_hosts(text: str) -> list[str]:
-    """Raises ValueError."""
+    """Parse a comma-separated list of hosts. Raises ValueError."""
     hosts = [parse_host(each) for each in text.split(",")]
     if len(hosts) > _MEMBERS_MAX:
         raise ValueError(f"got {len(hosts)} hosts; list at most {_MEMBERS_MAX}")
@@ -106,7 +106,7 @@ def require_distinct(name: str, others: Iterable[str]) -> None:
 
 
 def parse_host(text: str) -> str:
-    """Raises ValueError."""
+    """Validate and normalize a DNS name or an IP address. Raises ValueError."""
     text = text.strip().lower()
     try:
         address = ip_address(text.removeprefix("[").removesuffix("]"))

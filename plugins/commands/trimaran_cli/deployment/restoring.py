@@ -146,7 +146,7 @@ def restore(
 
 
 def _plan_without_lost(changes: Changes, deployment: Deployment, members: Sequence[MemberFolder]) -> None:
-    """This is printed first, because a command that is repeated may no longer know of them."""
+    """Plan to retire the lost members. The advice is printed first: a repeated command may no longer know of them."""
     for name, lost in deployment.lost.items():
         retired, host = changes.retire_lost(lost), " --host HOST" if lost.is_remote else ""
         click.echo(

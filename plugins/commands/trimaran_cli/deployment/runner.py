@@ -37,7 +37,7 @@ _PROGRAM: Final = (sys.executable, "-P", "-m", "trimaran_cli.deployment.child")
 
 
 class Runner:
-    """Prints `greeting` once all members that have not failed serve clients."""
+    """Runs the members as processes. Prints `greeting` once all members that have not failed serve clients."""
 
     def __init__(self, directory: Path, greeting: str) -> None:
         self._directory = directory
@@ -50,7 +50,7 @@ class Runner:
         self._is_first_start = not any((each / LOG_FILE).exists() or is_used(each / "data") for each in self._starting)
 
     async def run(self) -> None:
-        """Raises ClickException or OSError, possibly in a group, if a member has failed."""
+        """Run the members until a signal. Raises ClickException or OSError, possibly in a group, if one has failed."""
         if not self._starting:
             raise click.ClickException(f"{self._directory}: {MARKS[REMOVAL_MARK]}")
         # nohup ignores SIGHUP.
@@ -181,7 +181,7 @@ async def _cancel_on_signal(signals: AsyncIterator[int], members: trio.CancelSco
 
 
 def _open_log(folder: Path) -> BinaryIO:
-    """The member inherits the file's lock, and holds it until it exits."""
+    """Open and lock a member's log file. The member inherits the lock, and holds it until it exits."""
     log = open(folder / LOG_FILE, "ab", opener=partial(os.open, mode=0o600))  # noqa: SIM115
     try:
         fcntl.flock(log, fcntl.LOCK_EX | fcntl.LOCK_NB)

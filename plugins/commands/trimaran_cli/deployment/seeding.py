@@ -120,7 +120,7 @@ class Source:
 
 
 def _temporary_keys(path: Path) -> Keyring | None:
-    """For the snapshot of a store that a third party's wrapper may encrypt."""
+    """Create a temporary key for the snapshot of a store that a third party's wrapper may encrypt."""
     write_key_file(path, KeyFile(key := new_key(), (key,)))
     return keyring_of(path)
 

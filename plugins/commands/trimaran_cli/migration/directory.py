@@ -56,7 +56,7 @@ _CONCURRENT_LEASES = 32
 
 @dataclass(frozen=True, slots=True)
 class Migrated:
-    """`hash` is the HashKV of both sides.
+    """The result of a migration. `hash` is the HashKV of both sides.
 
     `writes_stopped_s` ends with the migration; the start of the new member is extra.
     """
@@ -261,7 +261,7 @@ class _Follower(Follower):
         progress.revision = directory.revision
 
     async def newest(self) -> int:
-        """Reads from the member that is used for the hash, so that this member has the revision."""
+        """The current revision, read from the member that is used for the hash, so that this member has it."""
         found = await self._source.backend.do(Get("\0", count_only=True), endpoint=self._endpoint)
         return found.revision
 

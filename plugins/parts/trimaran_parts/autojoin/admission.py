@@ -36,7 +36,7 @@ _BANNED: Final = "a member with this name was removed permanently; only `trimara
 
 
 class Admission:
-    """Runs as long as the member. `token` is None if it admits nobody. `changed` is called for the log."""
+    """Admits newcomers (none if `token` is None) and removes dead members. `changed` is called for logging."""
 
     def __init__(
         self,
@@ -90,7 +90,7 @@ class Admission:
         return JoinResponse.decode(result)
 
     def refuse(self, request: JoinRequest, reason: str) -> JoinResponse:
-        """A newcomer that has seen RUNNING never bootstraps, so a founder without a history responds UNSURE.
+        """Build a refusal. A founder without a history says UNSURE: after RUNNING, a newcomer never bootstraps.
 
         A refusal can be temporary: a handshake from before this member's bootstrap proves none of the new member IDs.
         """
@@ -104,7 +104,10 @@ class Admission:
         return machine.version.allows(Kind.BAN) and machine.members.is_banned(name)
 
     def _has_no_history(self) -> bool:
-        """A term counts as history: the newcomer may have voted in it. But without pre-vote, a lone member has terms too."""
+        """Whether this member has no entries, writes or term (in which the newcomer may have voted).
+
+        Without pre-vote the term is ignored, because a lone member has terms too.
+        """
         member = self._member
         has_term = self._pre_vote and member.order.term > 0
         return not has_term and member.order.status().last_index == 0 and member.store.revision <= 1
@@ -117,7 +120,7 @@ class Admission:
     # At the leader.
 
     def _admit(self, body: bytes) -> Generator[Wait, Any, bytes]:
-        """Raises ApiError with the reason why the newcomer must wait."""
+        """Add the newcomer as a learner. Raises ApiError with the reason why the newcomer must wait."""
         member, request = self._member, JoinRequest.decode(body)
         if not member.is_leader:
             raise LeaderChanged
@@ -180,7 +183,7 @@ class Admission:
         return self._silent.get(other.id, (0, None))[0] * _CHECK_S if is_measured else 0.0
 
     def _check(self) -> None:
-        """Silence is counted in checks, not read from the clock: this member itself may have been paused."""
+        """Track silent members, and remove a dead one. Counts checks, not time: this member may have been paused."""
         member = self._member
         before = self._silent if self._term == member.order.term else {}
         self._silent, self._term = {}, member.order.term

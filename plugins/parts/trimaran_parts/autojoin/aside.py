@@ -41,7 +41,7 @@ def set_aside(config: NodeConfig, plugins: Plugins, log: Logger) -> None:
 
 
 def _create(config: NodeConfig, plugins: Plugins, identity: Identity, target: Path) -> None:
-    """It writes to both stores, so that the swap knows the names of their files."""
+    """Create empty stores, marked as removed. Both are written to, so that the swap knows the names of their files."""
     state_plugin, log_plugin = storage_plugins(config, plugins)
     with closing(open_directory(config, plugins)) as opened:
         contents = opened.log.load()

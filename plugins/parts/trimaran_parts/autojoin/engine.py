@@ -168,7 +168,7 @@ async def _ask_all(
 
 
 async def _is_outdated(admitted: JoinResponse, request: JoinRequest, peers: Peers, urls: Sequence[str]) -> bool:
-    """Any member offers an ID from `member add` without asking the leader, so it may have been used, moved or removed."""
+    """Whether the offered ID from `member add` was used, moved or removed: it is offered without asking the leader."""
 
     def is_reserved(roster: Roster) -> bool:
         return any(each.id == admitted.member and is_reserved_for(each, request) for each in roster.members)

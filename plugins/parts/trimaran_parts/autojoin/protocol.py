@@ -27,7 +27,9 @@ _MALFORMED: Final = (KeyError, TypeError, OverflowError, RecursionError)
 
 
 class JoinRequest(NamedTuple):
-    """`nonce` is random for each process, and makes the request repeatable. `promote` is False if the newcomer has a
+    """A newcomer's request to join.
+
+    `nonce` is random for each process, and makes the request repeatable. `promote` is False if the newcomer has a
     learner policy of its own.
     """
 
@@ -66,7 +68,10 @@ class Standing(StrEnum):
 
 
 class JoinResponse(NamedTuple):
-    """`cluster` is the ID that an EMPTY member would bootstrap. `member` and `roster` come with ADMITTED."""
+    """The response to a JoinRequest.
+
+    `cluster` is the ID that an EMPTY member would bootstrap. `member` and `roster` come with ADMITTED.
+    """
 
     standing: Standing
     reason: str = ""
@@ -95,7 +100,7 @@ class JoinResponse(NamedTuple):
 
 
 def _text(value: object) -> str:
-    """Raises TypeError, or ValueError for a lone surrogate, which JSON allows but UTF-8 and protobuf do not."""
+    """Validate a string. Raises TypeError, or ValueError for a lone surrogate: valid in JSON, but not in UTF-8."""
     if not isinstance(value, str):
         raise TypeError(f"expected a string, not {type(value).__name__}")
     value.encode()
@@ -132,7 +137,7 @@ class Newcomer:
         return [url for urls in self._others.values() for url in urls]
 
     def dialed_by(self, member: int) -> None:
-        """A member that is not a founder exists only in a cluster with a history."""
+        """Note a connection from `member`. If that is not a founder, the cluster must already exist."""
         self.cluster_exists |= member not in self._founder_ids
 
     def respond(self) -> JoinResponse:
@@ -146,7 +151,7 @@ class Newcomer:
         return JoinResponse(Standing.EMPTY, cluster=self._cluster)
 
     def conclude(self, responses: Mapping[str, JoinResponse]) -> Found | Place | Wait:
-        """`responses` are those of one round, by URL. Raises ValueError for a malformed roster."""
+        """Decide the next step from one round's responses, by URL. Raises ValueError for a malformed roster."""
         for response in responses.values():
             if response.standing is Standing.ADMITTED:
                 self.cluster_exists = True

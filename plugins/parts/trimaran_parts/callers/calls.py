@@ -29,7 +29,7 @@ _WATCH: Final = "/etcdserverpb.Watch/Watch"
 
 
 class Caller(NamedTuple):
-    """Anonymous by default."""
+    """The identity and restrictions of an in-process client; anonymous by default."""
 
     peer: str
     metadata: Mapping[str, str] = NO_METADATA
@@ -46,7 +46,7 @@ class Caller(NamedTuple):
 
 
 class CallerCalls:
-    """`calls` is for an EmbeddedBackend."""
+    """Sends calls through the pipeline on behalf of one caller. `calls` is for an EmbeddedBackend."""
 
     def __init__(self, node: Node, pipeline: Pipeline, caller: Caller) -> None:
         self.pipeline = pipeline
@@ -55,7 +55,7 @@ class CallerCalls:
         self.calls = EmbeddedCalls(node, self._as_caller, takes_turns=False)
 
     def close(self) -> None:
-        """The member keeps running, so it must also drop its part of each call, such as a watcher."""
+        """End all open calls. The member keeps running, so its part of each, such as a watcher, is cancelled too."""
         running = list(self.calls.open)
         self.calls.close(errors.Stopped())
         for call in running:
@@ -134,7 +134,7 @@ class _CallerCall(OnBehalf):
         self._inner.fail(code, text)
 
     def _has_valid_credentials(self) -> bool:
-        """The change invalidates signed tokens."""
+        """Whether the caller is still identified after an auth change, which invalidates signed tokens."""
         call: Any = self
         return bool(self._owner.pipeline.callers.principal_or_anonymous(call).name)
 
@@ -152,4 +152,4 @@ class _TaskCall(_CallerCall, AsTask):
 
 
 class _EmbeddedCall(_CallerCall, InProcess):
-    """For a service that the embedding program has called."""
+    """A call from a service that the embedding program has called."""

@@ -16,7 +16,7 @@ _URL: Final = re.compile(r"[a-z][a-z0-9+.-]*://\S+")
 
 
 class Selected(NamedTuple):
-    """`values` is the plugin's table of options."""
+    """A configured frontend with its URLs. `values` is the plugin's table of options."""
 
     plugin: str | FrontendPlugin
     name: str
@@ -62,7 +62,7 @@ def _own_urls(name: str, given: object) -> list[str]:
 
 
 def _check_distinct(selected: Sequence[Selected]) -> None:
-    """A plugin's `check` cannot see this conflict, because the other frontends are not listening yet."""
+    """Reject two frontends on one address. A plugin's `check` cannot, because the others are not listening yet."""
     owners: dict[str, str] = {}
     for each in selected:
         for address in (url.partition("://")[2].rstrip("/") for url in each.urls):

@@ -53,7 +53,7 @@ READ_BYTES = 4 * 1024 * 1024
 
 
 def serve_journal(pipeline: Pipeline, port: StorePort, check_state: Callable[[], Steps]) -> None:
-    """Call this before the member applies an entry."""
+    """Add the journal's RPCs to the pipeline. Call this before the member applies an entry."""
     journal = Journal(pipeline.member, port, check_state)
     pipeline.add(RpcSpec(READ_PATH, _parse, Access.ROOT, needs=_like_snapshot), journal.read)
     pipeline.add(RpcSpec(IS_ALONE_PATH, _parse, Access.ROOT, needs=_like_snapshot), journal.is_alone)
@@ -90,7 +90,7 @@ class Journal:
         member.on_applied = self._applied
 
     def _start_over(self, index: int) -> None:
-        """The state comes from a snapshot, so earlier entries do not lead to it."""
+        """Drop the recent entries: the state comes from a snapshot, so they do not lead to it."""
         self._recent = RecentEntries(index)
         self._machine = self._member.machine
 

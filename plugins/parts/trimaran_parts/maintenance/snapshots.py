@@ -23,7 +23,7 @@ SNAPSHOTS_MAX = 4
 
 
 class SnapshotStreams:
-    """`check` runs after a snapshot is taken, and before any of it is sent. It may raise ApiError."""
+    """Streams snapshots to clients. `check` runs between taking and sending one, and may raise ApiError."""
 
     def __init__(self, member: Member, port: StorePort, check: Callable[[], Steps] | None = None) -> None:
         self._check = check
@@ -73,7 +73,7 @@ class SnapshotStreams:
             opened.close()
 
     def _take(self, write: WriteSnapshot) -> Steps:
-        """Returns a SnapshotFile, which the caller must close, or the failure.
+        """Write a snapshot to a file. Returns a SnapshotFile, which the caller must close, or the failure.
 
         Closes one that comes after a cancellation.
         """

@@ -43,7 +43,7 @@ def _reply(call: ServedCall, request: TimesRequest) -> None:
 
 
 def _ambiguous(first: int, last: int, recorded: int) -> StatusError:
-    """An error rather than a field, which older clients would ignore."""
+    """The error for an ambiguous time. A field in the response would be ignored by older clients."""
     text = f"that time is ambiguous, because a member's clock was wrong: the candidates are revisions {first} to {last}"
     hint = f", and the recorded times give {recorded}" if recorded else ""
     return StatusError(StatusCode.FAILED_PRECONDITION, text + hint, retry_safe=True)

@@ -29,7 +29,7 @@ class _Warnings:
 
 
 class Slowness:
-    """The limits follow from the timers: a delay of half an election timeout can make the leader lose its leadership.
+    """Warns of slow disks, peers and ticks. Limits follow the timers: half an election timeout can unseat a leader.
 
     Attributes:
         round_trips: seconds between the last acknowledged heartbeat and its response, by member. Only on the leader.
@@ -86,7 +86,7 @@ class Slowness:
         self.round_trips.pop(peer, None)
 
     def forget_all(self) -> None:
-        """This member no longer leads: its heartbeats get no more responses."""
+        """Drop all heartbeat timings: this member no longer leads, so it gets no more responses."""
         self._beats.clear()
         self.round_trips.clear()
 

@@ -71,7 +71,7 @@ class AsyncHandler:
 
 
 def _single(error: BaseException) -> Exception:
-    """An ApiError keeps its status if it passes through the handler's nurseries."""
+    """Unwrap an exception group, so that an ApiError keeps its status through the handler's nurseries."""
     while isinstance(error, BaseExceptionGroup) and (len(error.exceptions) == 1 or error.split(ApiError)[1] is None):
         error = error.exceptions[0]
     return error if isinstance(error, Exception) else RuntimeError(f"the handler raised {error!r}")

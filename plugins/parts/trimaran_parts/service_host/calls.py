@@ -96,7 +96,7 @@ class HandlerCall:
         self._undos: list[Callable[[], None]] | None = []
 
     def run(self, request: Any) -> Steps:
-        """Handlers are resumed in the middle of the member's turn, which their exceptions must not interrupt."""
+        """Run the handler, and contain its exceptions: it resumes within the member's turn, which must continue."""
         method = self._method
         handle: Callable[..., object] = method.handle
         try:
@@ -160,7 +160,7 @@ class HandlerCall:
         return (yield _Wait(wait))
 
     def _tracked(self, name: str, steps: Waiting[T]) -> Waiting[T]:
-        """`steps`, such that it is noticed if the handler never runs them."""
+        """Wrap `steps` to detect a handler that never runs them."""
 
         def started() -> Waiting[T]:
             self._not_started = ""
@@ -311,7 +311,7 @@ class HandlerCall:
         return _waits(self.served.require(needs))
 
     def _watch(self, key: bytes, range_end: bytes, after: int, deletes_only: bool) -> Waiting[Any]:
-        """Returns the value of a `_Wakeup`."""
+        """Wait for a change in the range after revision `after`. Returns the value of a `_Wakeup`."""
         yield from self._require_watch(key, range_end)
         member, sink = self._member, _Wakeup()
         watcher = member.hub.add(0, key, range_end, max(int(after), 0) + 1, no_put=deletes_only, sink=sink)
@@ -342,7 +342,7 @@ def _waits(steps: Steps) -> Waiting[None]:
 
 
 def inherited_metadata(call: ServedCall) -> Mapping[str, str]:
-    """For a service's requests. Its own call was checked for a leader; a later request waits for the next one."""
+    """The metadata for a service's requests. It omits `hasleader`, already checked, so that they wait for a leader."""
     return {key: value for key, value in call.metadata.items() if key != "hasleader"}
 
 
@@ -396,11 +396,11 @@ class _InnerCall(OnBehalf):
 
 
 class _TrustedCall(_InnerCall, InProcess):
-    """For a service that the embedding program has called."""
+    """A request from a service that the embedding program has called."""
 
 
 class _TaskCall(_InnerCall, AsTask):
-    """For a service that a task has called."""
+    """A request from a service that a task has called."""
 
     def __init__(self, outer: ServedCall, message: Message, user: str) -> None:
         super().__init__(outer, message)
@@ -414,7 +414,7 @@ def _inner_call(call: ServedCall, message: Message) -> _InnerCall:
 
 
 class _CleanUpCall(_InnerCall, Internal):
-    """Has all permissions."""
+    """A request that cleans up after a service's call. It has all permissions."""
 
 
 class _Wakeup:

@@ -38,7 +38,7 @@ def _as_generator(node: ServingNode, pipeline: Pipeline, method: ServiceMethod) 
 
 
 def serve_methods(pipeline: Pipeline, services: Iterable[ServiceMethod]) -> None:
-    """Raises PluginError for a plugin's method that would replace a built-in one."""
+    """Add the plugins' methods to the pipeline. Raises PluginError if one would replace a built-in method."""
     for each in services:
         if each.path in pipeline.methods:
             raise PluginError(f"a services plugin declares {each.path}, which belongs to the kernel: use another path")

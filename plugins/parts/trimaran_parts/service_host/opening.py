@@ -42,7 +42,7 @@ def open_services(
 
 
 def _check(method: ServiceMethod, taken: Container[str]) -> None:
-    """Raises ValueError. The types are checked because plugins need not use a type checker."""
+    """Validate a method's declaration, types included: plugins need not use a type checker. Raises ValueError."""
     path = method.path
     if not _PATH.fullmatch(path):
         raise ValueError(f"{path!r} is not a gRPC path: write /package.Service/Method")

@@ -206,7 +206,7 @@ class StateCache(ForwardingState):
         return self._reading(index_records, self.inner, start, limit)
 
     def snapshot(self) -> StateSnapshot:
-        """A store may reopen its files for a snapshot, so they are checked afterwards."""
+        """Take a snapshot, then check the cache's files, which the store may have reopened for it."""
         snapshot = self.inner.snapshot()
         try:
             self.check()
@@ -217,7 +217,7 @@ class StateCache(ForwardingState):
 
 
 def _has_other_data(state: StateStore) -> bool:
-    """A backend on a server may still have an earlier cache, which can be overwritten. A member's state must not be."""
+    """Whether the store has a member's state, which must be kept, rather than an earlier cache left on a server."""
     with suppress(*_DAMAGE):
         return bool(list(state.scan(meta.BUCKET))) and not list(state.scan(BUCKET))
     return False

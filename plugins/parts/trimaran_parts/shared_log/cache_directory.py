@@ -63,7 +63,7 @@ class CacheDirectory:
         return [self.path / name for name in os.listdir(self.path) if _STORE.fullmatch(name)]
 
     def find_store(self) -> Path | None:
-        """None if the cache is empty. Raises StorageError if this release cannot use its contents; OSError."""
+        """The store's path; None if the cache is empty. Raises StorageError if this release cannot use it; OSError."""
         stores = self._stores()
         if len(stores) > 1:
             raise StorageError(f"it has {len(stores)} stores")
@@ -81,7 +81,7 @@ class CacheDirectory:
         return self.path / f"trimaran-state-{FORMAT}-{number:016x}"
 
     def close(self) -> None:
-        """May be called twice."""
+        """Unlock the directory. May be called twice."""
         fd, self._fd = self._fd, -1
         if fd >= 0:
             if self._process_id == os.getpid():

@@ -17,7 +17,7 @@ class Poller(Protocol):
 
 
 class Calls:
-    """`poller` is None where every call needs its thread."""
+    """Appends to and reads the log, without a thread if possible. `poller` is None if every call needs its thread."""
 
     def __init__(self, log: SharedLog, appending: Jobs, reading: Jobs, poller: Poller | None) -> None:
         self._log = log

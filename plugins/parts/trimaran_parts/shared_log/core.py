@@ -98,7 +98,7 @@ class SharedOwner(Protocol):
         ...
 
     def alive(self, members: Sequence[int]) -> None:
-        """These members are running, according to the log."""
+        """Record that these members are running, according to the log."""
         ...
 
     def state_bytes(self) -> int:
@@ -241,7 +241,7 @@ class SharedOrder:
         return self._applied
 
     def propose(self, payloads: Sequence[bytes]) -> None:
-        """Raises ProposalDropped while the log cannot be reached."""
+        """Queue the payloads to be appended. Raises ProposalDropped while the log cannot be reached."""
         if not self.leader:
             raise ProposalDropped("the log cannot be reached")
         self.appender.add(payloads)
@@ -253,7 +253,7 @@ class SharedOrder:
         self._read()
 
     def index_at_once(self) -> int:
-        """Another member may always have added something."""
+        """Always UNKNOWN, because another member may have appended to the log."""
         return UNKNOWN
 
     def tick(self) -> None:
@@ -511,7 +511,7 @@ class SharedOrder:
             self.call_failed(result)
 
     def leave(self, done: Callable[[], None]) -> None:
-        """This member is stopping, so another one may take over immediately. Calls `done` even if the log cannot be reached."""
+        """Let another member take over from this stopping one now. Calls `done` even if the log is unreachable."""
 
         def left(result: Exception | None) -> None:
             self._have_done(result)

@@ -18,7 +18,7 @@ RETRY_S = 5.0
 
 
 class DowngradeSnapshot:
-    """`save` saves a snapshot of the present state or a later one, and reports the result."""
+    """Renews the log's snapshot in a downgrade. `save` saves the present or a later state, and reports the result."""
 
     def __init__(self, member: Member, save: Callable[[Callable[[Exception | None], None]], None]) -> None:
         self._member = member

@@ -214,12 +214,12 @@ class SharedExchange:
             self._refused = self._refused or not isinstance(error, AwayError)
 
     def probe_overdue(self) -> None:
-        """A waiting proposal makes the member's write monitor take over."""
+        """Make sure that a proposal is waiting, so that the member's write monitor takes over."""
         if not self._member.proposals.pending:
             propose_nothing(self._member)
 
     def written(self) -> None:
-        """Reads continue while writes are refused, so only a write shows that the outage is over."""
+        """Log the end of a write outage. Only a write shows that, because reads continue during the outage."""
         if self._refused:
             self._refused = False
             self._owner.log.info("order_accepts_writes")

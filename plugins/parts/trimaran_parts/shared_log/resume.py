@@ -54,7 +54,7 @@ async def resume(
 
 
 async def _check_history(progress: Progress, read: Callable[[int], Awaitable[View]]) -> None:
-    """The log must have the last batch, and those of the earlier ones that it has not trimmed."""
+    """Raise StorageError unless the log has the cache's last batch, and each earlier one that it has not trimmed."""
     view = await read(progress.position.index)
     if reason := objection(view, progress.position):
         raise StorageError(reason)
@@ -78,7 +78,7 @@ def _check_machine(machine: Machine, progress: Progress, cluster_id: int) -> Non
 
 
 def monitor(cache: StateCache, node: EngineOwner) -> None:
-    """Runs as long as the member. Until a check notices that they are deleted, the open files still return correct results."""
+    """Check the cache periodically while the member runs. Between checks, deleted but open files still work."""
 
     def check() -> None:
         if node.member.stopped is not None:

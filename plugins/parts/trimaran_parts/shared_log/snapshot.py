@@ -38,7 +38,10 @@ class LoadedSnapshot(NamedTuple):
 def load_snapshot(
     log: SharedLog, wrappers: Wrappers = NO_WRAPPERS, directory: Path | None = None
 ) -> LoadedSnapshot | None:
-    """Into a file in `directory`, by default the system's. Blocks. Raises StorageError, and what `SharedLog.load` does."""
+    """Copy the log's snapshot to a temporary file in `directory`, by default the system's.
+
+    Blocks. Raises StorageError, and what `SharedLog.load` does.
+    """
     directory = scratch_directory(directory)
     try:
         return _load_into(wrappers.temporary_file(directory), log)

@@ -132,7 +132,7 @@ class SharedLogEngine:
         return self._exchange
 
     async def repair(self, node: EngineOwner, resources: Resources, reason: str) -> None:
-        """The log has everything, so the member empties its cache and loads the log's snapshot."""
+        """Empty the cache and load the log's snapshot. That is enough, because the log has everything."""
         stores, order = resources.stores, self._order
         order.leave(lambda: None)
         await resources.repairs.admit(reason)

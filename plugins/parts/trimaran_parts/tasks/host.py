@@ -67,7 +67,7 @@ class TaskHost:
             yield from self._own_metrics(runner)
 
     def _own_metrics(self, runner: Runner) -> list[Family]:
-        """A task's error must not break all of /metrics, or be logged at every scrape."""
+        """Collect the task's metrics. An error is logged once, not at every scrape, and does not break /metrics."""
         try:
             return [checked_family(family) for family in getattr(runner.task, "metrics", list)()]
         except Exception as error:

@@ -21,7 +21,7 @@ class OpenedTask(NamedTuple):
 
 
 def open_all(config: NodeConfig, plugins: Plugins, log: Logger) -> list[OpenedTask]:
-    """Raises PluginError."""
+    """Validate and open the configured tasks. Raises PluginError."""
     names: dict[str, TaskPlugin] = {}
     wanted = [config.tasks] if isinstance(config.tasks, str) else config.tasks
     for plugin in (_declaration(each, plugins) for each in wanted):
@@ -62,7 +62,7 @@ def _open(plugin: TaskPlugin, config: NodeConfig, log: Logger) -> Task:
 
 
 def _check(name: str, task: Any) -> None:
-    """A function that is not async would run to its end in the member's loop."""
+    """Require an async callable with one argument. A plain function would run to its end in the member's loop."""
     if not inspect.iscoroutinefunction(task) and not inspect.iscoroutinefunction(type(task).__call__):
         raise PluginError(f"task {name!r} must be an async function, or have an async __call__, but is {task!r}")
     try:

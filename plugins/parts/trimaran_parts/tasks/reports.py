@@ -28,7 +28,7 @@ class Reports:
         self._denied_at = float("-inf")
 
     def failed(self, error: BaseException, **values: object) -> None:
-        """A traceback is logged only for an unexpected error, and not twice in a row."""
+        """Count and log a failure. Only an unexpected error gets a traceback, and not the same one twice in a row."""
         self.failures += 1
         causes = list(_leaves(error))
         if not all(isinstance(cause, _EXPECTED) for cause in causes):

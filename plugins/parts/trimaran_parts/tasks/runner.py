@@ -45,7 +45,7 @@ class _Run:
 
 
 class Runner:
-    """`done` is set once the member need not wait for the task any longer: it or its grace period has ended."""
+    """Runs one task. `done` is set once the task or its grace period has ended, so the member need not wait longer."""
 
     def __init__(self, opened: OpenedTask, node: Node, stalls: Stalls) -> None:
         self.name = opened.plugin.name
@@ -175,7 +175,7 @@ class Runner:
             run.ended.set()
 
     async def _wait_for_end(self, run: _Run) -> None:
-        """Trio cannot abandon a task. So the member stops without it, and the log says what the process waits for."""
+        """Wait for the run to end, and log the wait: trio cannot abandon a task. The member stops without it."""
         self._is_stuck = not run.ended.is_set()
         if self._is_stuck and self._is_stopping:
             self.done.set()

@@ -35,7 +35,7 @@ class _Step:
 
 
 class Stalls(trio.abc.Instrument):
-    """`busy_s` and `counts` are by task name. Costs nothing while no task runs."""
+    """Detects tasks that block the loop. `busy_s` and `counts` are by task name. Costs nothing while no task runs."""
 
     def __init__(self, log: Logger, limit_s: float) -> None:
         self.busy_s: defaultdict[str, float] = defaultdict(float)
@@ -50,7 +50,7 @@ class Stalls(trio.abc.Instrument):
 
     @contextmanager
     def watching(self) -> Iterator[None]:
-        """Enter this before a run's trio task is started, and exit after it has ended."""
+        """Watch for stalls during a run. Enter before its trio task starts, and exit after that has ended."""
         if not self._runs:
             self._idle = threading.Event()
             SYSTEM.get().watchdog("task-stalls", partial(self._watch, threading.get_ident(), self._idle))
@@ -94,7 +94,7 @@ class Stalls(trio.abc.Instrument):
                 self._log.warning("task_stalled", task=step.name, took_s=round(took_s, 3), next_step=_ADVICE)
 
     def _count(self, step: _Step) -> bool:
-        """False if the step has been counted already."""
+        """Count the step as a stall. Returns False if it was already counted."""
         is_first = step.first_report.acquire(blocking=False)
         if is_first:
             self.counts[step.name] += 1

@@ -46,7 +46,7 @@ def _report_waiting(member: Member, log: Logger) -> Steps:
 
 
 def _report_down(member: Member, log: Logger) -> Steps:
-    """Counts rounds instead of seconds, so that a pause of this process does not count."""
+    """Log members that stay down, and their return. Counts rounds, not seconds, to ignore pauses of this process."""
     rounds: dict[int, int] = {}
     rounds_max = round(DOWN_S / max(_INTERVAL_S, member.config.heartbeat_s)) or 1
     while member.stopped is None:

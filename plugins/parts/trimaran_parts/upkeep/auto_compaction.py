@@ -117,7 +117,7 @@ class Periodic:
 
 
 def compact(member: Member, revision: int) -> Steps:
-    """Returns the ApplyResult."""
+    """Propose a compaction at `revision`. Returns the ApplyResult."""
     if member.config.is_embedded:
         yield from _spare_watches(member)
     if not member.is_leader:

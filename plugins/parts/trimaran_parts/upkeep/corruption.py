@@ -138,7 +138,7 @@ class CorruptionCheck:
             member.timers.call_after(due_s, partial(once_led, member, self._due))
 
     def _due(self) -> None:
-        """A follower stays due until it has taken part in a round, because it may become the leader first."""
+        """Start a round if leading. A follower stays due until it has taken part in one: it may become leader first."""
         member, config = self._member, self._member.config
         if member.is_leader:
             run(self._check())
@@ -168,7 +168,7 @@ class CorruptionCheck:
         return is_blamed(self._member) and not self._is_in_majority
 
     def confirm(self) -> None:
-        """`check_own` in the background."""
+        """Run `check_own` in the background."""
         run(self.check_own())
 
     def require_confirmed(self) -> Steps:
@@ -241,7 +241,7 @@ class CorruptionCheck:
         self._owes_agreement |= bool(comparison.corrupt)
 
     def _repeat(self, last: Comparison | None) -> None:
-        """A round costs each member a read of its whole state, so it waits until a silent member is back.
+        """Repeat the round, but only once a silent member is back: it costs each member a read of its whole state.
 
         It does not wait if a member was outvoted, because that one may not have received its verdict.
         """
@@ -317,7 +317,7 @@ class CorruptionCheck:
         return Fingerprint(0, (decoded.compact_revision, decoded.hash))
 
     def _act(self, comparison: Comparison, index: int) -> Steps:
-        """This member comes last: once it is outvoted, it proposes nothing more."""
+        """Send a round's verdicts and raise its alarms. This member comes last: once outvoted, it cannot propose."""
         member = self._member
         if comparison.is_split:
             yield from self._raise_alarm(0)
@@ -336,7 +336,7 @@ class CorruptionCheck:
                 self._outvoted(comparison.revision, repairs=repairs)
 
     def _may_repair(self, *, is_ahead: bool) -> bool:
-        """A shared log has every write, so no member can legitimately be ahead of it."""
+        """Whether to repair this member. Being ahead prevents that, except over a shared log, which has every write."""
         return self._repairs and not (is_ahead and self._member.consensus is not None)
 
     def _raise_alarm(self, blamed: int) -> Steps:

@@ -24,7 +24,7 @@ class Sample(NamedTuple):
 
 
 def revision_older_than(age_s: float, now: Sample, times: RevisionTimes, starts: Sequence[Sample]) -> int:
-    """0 if there is none. `starts` are the member's own, which show that time has passed without writes."""
+    """Find a revision older than `age_s`, or 0. The member's `starts` show that time has passed without writes."""
     # Separately, because the times of revisions may come from other members' clocks.
     by_starts = _walk_back(
         age_s, now, lambda before: max((each for each in starts if each.second < before), default=None)

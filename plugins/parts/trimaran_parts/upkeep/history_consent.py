@@ -56,7 +56,7 @@ class Consent:
         return all(each.id in self._consenting or not each.published for each in others)
 
     def ask_new_links(self) -> None:
-        """A peer may have restarted with other settings."""
+        """Ask each newly linked peer for its consent, because it may have restarted with other settings."""
         for peer, since in list(self._member.linked_since.items()) if self._is_asking else ():
             if self._asked.get(peer) != since:
                 self._asked[peer] = since

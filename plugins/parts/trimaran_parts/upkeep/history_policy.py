@@ -32,7 +32,10 @@ class Stage(Enum):
 
 
 class Usage(NamedTuple):
-    """`history_bytes` is an estimated part of `used_bytes`. `quota_bytes` is infinite if there is no quota."""
+    """A store's use of space.
+
+    `history_bytes` is an estimated part of `used_bytes`. `quota_bytes` is infinite if there is no quota.
+    """
 
     old_versions: int
     history_bytes: int
@@ -56,7 +59,7 @@ class Kept(NamedTuple):
 
 
 def history_to_keep(stage: Stage, usage: Usage, write_bytes: int) -> Kept | None:
-    """None for all of it. `write_bytes`: the size of a write that waits for space, or 0."""
+    """How much history to keep; None for all. `write_bytes`: the size of a write that waits for space, or 0."""
     room_bytes = max(0, usage.quota_bytes - usage.live_bytes - write_bytes)
     bytes_max = min(room_bytes, max(usage.quota_bytes / 2 - usage.live_bytes, _SHARE_MIN * room_bytes))
     is_large = usage.history_bytes > bytes_max or usage.blocks(write_bytes)

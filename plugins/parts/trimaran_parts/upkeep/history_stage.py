@@ -19,7 +19,7 @@ FILE: Final = "trimaran.history"
 
 
 class StageFile:
-    """Create it before the member applies an entry."""
+    """Keeps the history's Stage in the data directory. Create it before the member applies an entry."""
 
     def __init__(self, member: Member, stores: Stores) -> None:
         self._member = member
@@ -54,7 +54,7 @@ class StageFile:
 
 
 def _is_new(member: Member) -> bool:
-    """The log counts too: after a crash, it may have writes that the state lacks."""
+    """Whether this is a lone member without writes, even in its log, which may be ahead after a crash."""
     consensus = member.order.consensus
     if consensus is None or not member.is_alone or member.machine.applied_index or member.store.revision > 1:
         return False

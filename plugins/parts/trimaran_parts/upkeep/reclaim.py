@@ -27,7 +27,7 @@ DEFRAGMENT_USED_BYTES_MAX: Final = 128 * _MIB
 
 
 class Reclaimer:
-    """Runs as long as the member. `in_turn` runs a job in the member's next turn."""
+    """Frees the state's unused disk space while the member runs. `in_turn` runs a job in the member's next turn."""
 
     def __init__(
         self, member: Member, stores: StoreJobs, work: StoreWork, in_turn: Callable[[Callable[[], None]], None]
@@ -40,7 +40,7 @@ class Reclaimer:
         self._left_bytes = 0
 
     def start(self) -> None:
-        """An embedded store may never be open for a whole interval."""
+        """Schedule the first step; immediately for an embedded store, which may never be open for a whole interval."""
         self._wait(0.0 if self._member.config.is_embedded else _INTERVAL_S)
 
     def _wait(self, delay_s: float = _INTERVAL_S) -> None:

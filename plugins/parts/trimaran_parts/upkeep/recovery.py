@@ -30,7 +30,7 @@ _RESTART_ADVICE: Final = "start the member again; if its log is in memory, repla
 
 
 class Recovery:
-    """`is_enabled`: the settings and the stores allow repairs."""
+    """Suspends a damaged member, and resumes it after its repair. `is_enabled`: settings and stores allow repairs."""
 
     def __init__(self, node: Node, resources: Resources, persistence: Persistence, spool: Spool) -> None:
         openers = resources.stores.openers
@@ -92,7 +92,7 @@ class Recovery:
             node.corruption.confirm()
 
     async def _succeeds(self, attempt: Wait) -> bool:
-        """Repeat it until its result is None. Returns False if the member stops, or fails again."""
+        """Repeat `attempt` until its result is None. Returns False if the member stops, or fails again."""
         member = self._member
         while member.allows(Use.STATE) and member.stopped is None:
             if await wait_for(attempt) is None and member.allows(Use.STATE):

@@ -82,7 +82,7 @@ class Repair:
         return state.has_checksums and is_own and holds(self._contents, *applied)
 
     async def begin(self, reason: str, prepare: Callable[[], None]) -> None:
-        """From now on, a restart continues the repair. `prepare` may block, and is skipped after such a restart."""
+        """Mark the repair as begun, so that a restart continues it. `prepare` may block; such a restart skips it."""
         if not self._contents.hard_state.term or self._last < self._applied:
             raise StorageCorruptError(f"{reason}, and the log has lost entries too: {REPLACE_ADVICE}")
         if self._stores.data_dir is not None and not has_repair_begun(self._path):

@@ -54,7 +54,7 @@ _WAITING_ADVICE: Final = "start a member that has intact data, or see docs/disas
 
 
 class _DamagedFiles(Enum):
-    """What the current repair has done with them."""
+    """What the current repair has done with the damaged files."""
 
     IN_PLACE = auto()
     SET_ASIDE = auto()
@@ -64,7 +64,7 @@ class _DamagedFiles(Enum):
 
 
 def delay_s(recent_repairs: int) -> float:
-    """A failing disk must not keep the other members busy with snapshots."""
+    """The delay before the next repair. It grows, so that a failing disk cannot keep others busy with snapshots."""
     return (
         0.0 if recent_repairs < _PROMPT_REPAIRS else min(2.0 ** min(recent_repairs - _PROMPT_REPAIRS, 20), _DELAY_MAX_S)
     )

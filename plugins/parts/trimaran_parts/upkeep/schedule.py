@@ -23,7 +23,9 @@ FILE: Final = "schedule"
 
 
 class Schedule:
-    """Attributes:
+    """The times that periodic work depends on, kept across restarts if there is a data directory.
+
+    Attributes:
     compared_at: the second at which the current interval between comparisons began, if it is known.
     starts: some of the member's recent starts.
     """

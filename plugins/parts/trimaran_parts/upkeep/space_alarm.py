@@ -46,7 +46,7 @@ def _watch(member: Member) -> Steps:
 
 
 def clear(member: Member, owner: int) -> Steps:
-    """Returns an ApiError, or None."""
+    """Disarm the NOSPACE alarm of `owner`. Returns an ApiError, or None."""
     request = AlarmRequest(action=AlarmRequest.DEACTIVATE, memberID=owner, alarm=AlarmType.NOSPACE)
     outcome = yield proposal(member, Kind.ALARM, request.SerializeToString())
     if outcome.error is None:

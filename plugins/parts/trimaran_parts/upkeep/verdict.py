@@ -62,7 +62,7 @@ class Comparison(NamedTuple):
 def conclude(
     revision: int, fingerprints: Mapping[int, Fingerprint], members: Collection[int], voters: Collection[int]
 ) -> Comparison:
-    """A majority means more than half of all voters, not only of those that have responded, and at least two members."""
+    """Find who differs from the majority: more than half of all voters, silent ones included, and at least two."""
     values = _comparable(fingerprints)
     silent = tuple(sorted(member for member in members if member not in values))
     groups = [[member for member in values if values[member] == value] for value in dict.fromkeys(values.values())]
@@ -77,7 +77,7 @@ def conclude(
 
 
 def _comparable(fingerprints: Mapping[int, Fingerprint]) -> Mapping[int, Hashable]:
-    """Digests can always be compared. Members with the same digest still differ if their keys do."""
+    """The value to compare for each member: its digest, which is always comparable, and its keys' hash if needed."""
     digests = dict.fromkeys(each.digest for each in fingerprints.values())
     values: dict[int, Hashable] = {}
     for digest in digests:
@@ -91,7 +91,7 @@ def _comparable(fingerprints: Mapping[int, Fingerprint]) -> Mapping[int, Hashabl
 
 
 def _comparable_keys(fingerprints: Mapping[int, Fingerprint]) -> Mapping[int, Hashable]:
-    """Hashes of keys can be compared only if they have the same scope."""
+    """The hashes of keys that have the most common scope. Those of different scopes cannot be compared."""
     hashes = {member: each.keys for member, each in sorted(fingerprints.items()) if each.keys is not None}
     common = [revision for revision, _ in Counter(keys[0] for keys in hashes.values()).most_common(1)]
     return {member: keys for member, keys in hashes.items() if keys[0] in common}

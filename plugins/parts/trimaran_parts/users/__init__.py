@@ -205,7 +205,7 @@ class AuthService:
         reply_now(call, AuthenticateResponse(token=token))
 
     def _is_own_token(self, name: str, password: bytes) -> bool:
-        """Most etcd clients can only send a password, so a valid JWT of that user, such as an OIDC token, counts as one.
+        """Whether the password is that user's valid JWT, as from OIDC: most etcd clients can only send a password.
 
         The client gets the same token back: it keeps its groups, and does not live longer.
         """

@@ -47,7 +47,7 @@ class _Record(NamedTuple):
 
 
 class Attempts:
-    """Times are seconds of the member's clock."""
+    """Delays logins after failures, by user and by address. Times are seconds of the member's clock."""
 
     def __init__(self) -> None:
         self._users: OrderedDict[str, _Record] = OrderedDict()
@@ -90,7 +90,7 @@ class Attempts:
         return (user, _address(peer)) in self._at_home
 
     def failed(self, user: str, peer: str, now: float) -> bool:
-        """Returns whether attempts of this user, or from this address, have to wait from now on, and had not before."""
+        """Record a failed login. Returns whether it starts the delays for this user or this address."""
         begins = False
         for table, key in ((self._users, user), (self._peers, _address(peer))):
             record = _current(table, key, now) or _Record(0, now)

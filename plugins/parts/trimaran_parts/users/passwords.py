@@ -59,7 +59,7 @@ class PasswordChecks:
         done: Callable[[bool | ApiError], None],
         is_cancelled: Callable[[], bool] = lambda: False,
     ) -> None:
-        """Every failure costs one hash check and, with external passwords, one request to their system.
+        """Check a password. Every failure costs one hash check and, with external passwords, one external request.
 
         So timing reveals neither which users exist nor where their passwords are. A password that matches a stored hash is
         accepted immediately, so it works even while the other system is down.
@@ -152,7 +152,7 @@ class _Threads:
         worker.submit(call.job, partial(self._finished, worker, call))
 
     def _start_next(self, worker: Worker) -> list[_Call]:
-        """Returns the calls that were skipped."""
+        """Give the worker the next waiting call, or mark it idle. Returns the calls that were skipped."""
         skipped: list[_Call] = []
         while self._waiting:
             call = self._waiting.popleft() if self._takes_oldest else self._waiting.pop()

@@ -70,7 +70,7 @@ class TokenSharing:
         return b""
 
     def auth_changed(self) -> None:
-        """A request with an early token catches up too, and may finish before `_learn` does."""
+        """Adopt early tokens that are now valid: a request with one may catch up before `_learn` does."""
         for token, (user, revision, digest) in list(self._early.items()):
             if self._holds(user, revision, digest):
                 del self._early[token]

@@ -46,7 +46,7 @@ class Clock(NamedTuple):
 
 
 class Certificate(NamedTuple):
-    """`source` is "of FLAG" or "at URL". Times are Unix seconds."""
+    """A certificate's validity period. `source` is "of FLAG" or "at URL". Times are Unix seconds."""
 
     source: str
     valid_from: float
@@ -69,7 +69,7 @@ class Listener(NamedTuple):
 
 
 class Backup(NamedTuple):
-    """`age_s` is that of the archive's newest point; None if this member has not archived anything."""
+    """A backup's status. `age_s` is that of the archive's newest point; None if this member has archived nothing."""
 
     age_s: float | None = None
     has_failed: bool = False
@@ -142,7 +142,7 @@ class Absent(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Facts:
-    """`now` is in Unix seconds.
+    """What the checks know about a cluster. `now` is in Unix seconds.
 
     Attributes:
         dead_endpoints: the errors of given endpoints that did not respond, except those of absent members.

@@ -54,7 +54,7 @@ class Metrics:
 
 
 def from_metrics(metrics: Metrics, at: float, member_time: float) -> Reading:
-    """`member_time` is the member's clock, in Unix seconds."""
+    """Build a reading from /metrics. `member_time` is the member's clock, in Unix seconds."""
     has_leader, started = metrics.number("etcd_server_has_leader"), metrics.number("process_start_time_seconds")
     release = metrics.label("trimaran_build_info", "version")
     return Reading(
@@ -117,7 +117,7 @@ def _settings(metrics: Metrics) -> dict[str, str]:
 
 
 def from_status(status: pb.StatusResponse, at: float) -> Reading:
-    """For a member without /metrics. It has no version, which would differ from the others' release."""
+    """Build a reading for a member without /metrics. It has no version, which would differ from the others' release."""
     return Reading(
         at=at,
         has_leader=bool(status.leader),

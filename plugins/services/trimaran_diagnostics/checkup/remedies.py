@@ -10,7 +10,7 @@ from typing import Final
 
 
 def by_origin(composed: str, by_hand: str) -> str:
-    """A member does not know how its files were made."""
+    """Word a remedy both with and without `cluster init`: a member does not know how its files were made."""
     return f"`trimaran cluster {composed}` (without a directory from cluster init: {by_hand})"
 
 

@@ -50,7 +50,7 @@ _BACKUP_AGE_S, _BACKUP_INTERVALS = 300.0, 3
 
 
 class Severity(IntEnum):
-    """CRITICAL: requests fail, or data is unprotected, now."""
+    """How urgent a finding is. CRITICAL: requests are failing, or data is unprotected."""
 
     CRITICAL = 0
     WARNING = 1
@@ -76,7 +76,7 @@ def examine(facts: Facts, skipped: Collection[str] = ()) -> list[tuple[str, Find
 
 
 def _leader(facts: Facts) -> Iterator[Finding]:
-    """A member that had a leader in one of its readings only saw an election."""
+    """Report members without a leader in both readings. Lacking it in only one just indicates an election."""
     without = [each for each in facts.members if each.first.has_leader is False and each.last.has_leader is False]
     if any(each.last.has_leader for each in facts.members):  # the check `repairs` reports the others
         without = [each for each in without if not each.last.is_repairing]
@@ -196,7 +196,7 @@ def _endpoints(facts: Facts) -> Iterator[Finding]:
 
 
 def _behind(facts: Facts) -> Iterator[Finding]:
-    """Compares with what the others had committed at the first reading, so that entries in flight do not count."""
+    """Report members that lag behind the others' commits at the first reading, so entries in flight do not count."""
     for each in facts.members:
         committed = max((other.first.committed or 0 for other in facts.members if other is not each), default=0)
         if each.last.applied is None or each.last is each.first:
@@ -262,7 +262,7 @@ def _elections(facts: Facts) -> Iterator[Finding]:
 
 
 def _clocks(facts: Facts) -> Iterator[Finding]:
-    """The member with the median clock is taken to be right."""
+    """Report members whose clock differs from the median one, which is taken to be right."""
     clocks = sorted((each.last.clock, each.name) for each in facts.members if each.last.clock is not None)
     for clock, name in clocks:
         median, reference = clocks[(len(clocks) - 1) // 2]
@@ -300,7 +300,7 @@ def _quota(facts: Facts) -> Iterator[Finding]:
 
 
 def _history(facts: Facts) -> Iterator[Finding]:
-    """A client that compacts, such as Kubernetes, soon keeps less than 90 % of all revisions."""
+    """Report a long, uncompacted history. A compacting client, such as Kubernetes, soon keeps under 90 % of it."""
     if any(each.last.is_compacting for each in facts.members):
         return
     known = (each.last for each in facts.members if each.last.compact_revision is not None)
@@ -439,7 +439,7 @@ def _names(members: Iterable[Member]) -> str:
 
 
 def _grouped(values: Iterable[tuple[str, str]]) -> str:
-    """From (owner, value): "128 on m1, m2; 64 on m3"."""
+    """Format (owner, value) pairs, grouped by value: "128 on m1, m2; 64 on m3"."""
     owners: dict[str, list[str]] = {}
     for owner, value in values:
         owners.setdefault(value, []).append(owner)
