@@ -150,7 +150,10 @@ class DataDir:
         chosen = os.path.lexists(link)
         if chosen and not link.exists():
             # An empty log next to an old state would be a member that has forgotten its votes.
-            raise StorageError(f"the log of this member is in {os.readlink(link)}, which is missing: mount its disk")
+            raise StorageError(
+                f"the log of this member is in {os.readlink(link)}, which is missing: mount its disk. "
+                "If the disk is lost, move the data directory away, and replace or restore the member (docs/disaster-recovery.md)"
+            )
         if wal_dir is None and not chosen:
             return self.path
         try:
@@ -166,7 +169,8 @@ class DataDir:
             make_dirs(wal_dir)
             if found := in_use(os.listdir(wal_dir)):
                 raise StorageForeignError(
-                    f"--wal-dir {wal_dir} is not empty (it contains {found[0]!r}), but this member is new: choose another directory"
+                    f"--wal-dir {wal_dir} is not empty (it contains {found[0]!r}), but this member is new: choose another "
+                    "directory, or mount the data directory's disk. If that disk is lost, move the old log away"
                 )
             link.symlink_to(wal_dir.resolve())
             _write_format(self.path, read_format(self.path))
