@@ -1,15 +1,20 @@
-"""Compares an existing store with its archive, before it starts with `backup_restore`. Blocks."""
+"""Compares an existing store with its archive. Blocks."""
 
 from __future__ import annotations
 
 import random
 import time
+from enum import Enum, auto
+from pathlib import Path
 from typing import Final
 
+from trimaran.hooks.log import QuietLog
 from trimaran_backup.claims import Root
+from trimaran_backup.destination import listing
 from trimaran_backup.latest import latest_history
 from trimaran_backup.ownership import Ownership
-from trimaran_backup.tenure import State
+from trimaran_backup.tenure import State, read_tenure
+from trimaran_backup.urls import open_destination
 
 _REOPENINGS_MAX: Final = 4
 RETRY_S = 0.5
@@ -17,6 +22,31 @@ RETRY_S = 0.5
 
 class UnrelatedError(Exception):
     """The archive must neither replace this store, nor be superseded by it. The text says what the archive has."""
+
+
+class Currency(Enum):
+    CURRENT = auto()
+    BEHIND = auto()  # the archive has writes that the store lacks
+    UNKNOWN = auto()  # the store has not recorded its folder yet
+
+
+def currency_of(data_dir: Path, url: str) -> Currency:
+    """Compare a store, which may be running, without changing it or the archive. Raises ArchiveError, StorageError."""
+    destination = open_destination(url)
+    root = Root(listing(destination))  # first, because a store saves its tenure before it writes to the archive
+    tenure = read_tenure(data_dir)
+    if not root.has_other_stores(tenure.timeline_id if tenure else ""):
+        return Currency.CURRENT
+    if tenure is None:
+        return Currency.UNKNOWN
+    ownership = Ownership(destination, tenure, lambda _: None, QuietLog())
+    try:
+        is_outdated = (
+            _is_candidate_behind(ownership, root) if _is_candidate(ownership, root) else ownership.is_behind(root)
+        )
+    except UnrelatedError:
+        return Currency.BEHIND
+    return Currency.BEHIND if is_outdated or tenure.state is State.DISPLACED else Currency.CURRENT
 
 
 def is_behind(ownership: Ownership, older_cluster_id: int | None = None) -> bool:
@@ -31,7 +61,7 @@ def is_behind(ownership: Ownership, older_cluster_id: int | None = None) -> bool
             return False
         if older_cluster_id is not None:
             return _is_older_store_behind(ownership, root, older_cluster_id)
-        if tenure.state is State.STANDBY or not (claim or root.is_older_release(tenure.timeline_id)):
+        if _is_candidate(ownership, root):
             return _is_candidate_behind(ownership, root)
         if not ownership.is_behind(root):
             if ownership.reopen(root):
@@ -40,6 +70,11 @@ def is_behind(ownership: Ownership, older_cluster_id: int | None = None) -> bool
             return True
         time.sleep(RETRY_S * random.uniform(0.5, 1.5))  # noqa: S311  # rivals must not stay in step
     return False
+
+
+def _is_candidate(ownership: Ownership, root: Root) -> bool:
+    own = ownership.tenure.timeline_id
+    return ownership.tenure.state is State.STANDBY or not (root.claim_of(own) or root.is_older_release(own))
 
 
 def _is_candidate_behind(ownership: Ownership, root: Root) -> bool:

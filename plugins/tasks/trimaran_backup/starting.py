@@ -65,7 +65,6 @@ class Start:
         key_file = self._options.key_file or store.get("key_file") or store.get("key-file")
         self._key_file = Path(key_file) if key_file else None
         self._gate = WriteGate() if self._options.restore and not facts.is_clustered else None
-        self._starts_empty = False
 
     async def check(self) -> None:
         """Raises the errors of `prepare` that a running store can foresee, and changes nothing."""
@@ -107,8 +106,6 @@ class Start:
     @asynccontextmanager
     async def serving(self, node: Node) -> AsyncIterator[None]:
         """The block begins once the store has claimed the archive, or is known to be a standby."""
-        if self._starts_empty:  # record that it has no claim, before a process with `backup_restore` can join it
-            await trio.to_thread.run_sync(self._ownership.update, abandon_on_cancel=True)
         if self._gate is None or self._gate.is_open or self._gate.is_refusing:
             yield
             return
@@ -242,7 +239,6 @@ class Start:
     def _warn(self) -> None:
         with suppress(ArchiveError, OSError):  # the start or the task reports them
             if is_archive(listing(self._destination)):
-                self._starts_empty = True
                 self._log.warning(
                     "backup_not_restored",
                     reason=f"the store in {self._config.data_dir} is STARTING EMPTY, although {self._options.url} has a backup",

@@ -96,6 +96,16 @@ def test_store_without_protections_reports_only_the_backup():
     assert "Not carried over" not in output
 
 
+@pytest.mark.long
+def test_directory_that_is_behind_its_backup_gets_a_warning():
+    for name in ("old", "new"):
+        with open_store_blocking(name, open_timeout_s=200, backup_url="far", backup_restore=True) as store:
+            store.increment("runs")
+    assert "has writes that" in init("old")
+    shutil.rmtree("prod")
+    assert "Warning" not in init("new")
+
+
 def test_printed_flags_carry_the_protections_over():
     limits = {"admission.limits": LIMITS}
     closed_store(backup_url="far", backup_key_file="data.key", audit_log="a", admission="limits", plugin_options=limits)

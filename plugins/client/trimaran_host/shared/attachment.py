@@ -61,6 +61,19 @@ class Attachment(Participant):
 
     async def join(self, timeout_s: float | None) -> ClientFile:
         """Wait until the store is served. Raises a StartupError, or TimeoutError."""
+        is_opening = self._accepted is None
+        await self._wait_until_served(timeout_s)
+        running = self.facts.terms
+        is_unchecked = is_opening and self.terms.restores and not (running and running.restores)
+        if running and is_unchecked and not is_locked(self.run.member_lock):
+            from trimaran_host.shared.restore_check import require_current  # it loads the whole backup
+
+            accepted, self._accepted = self._accepted, None  # so that another attempt is checked too
+            await require_current(self.plan, running, self.facts)
+            self._accepted = accepted
+        return self.file
+
+    async def _wait_until_served(self, timeout_s: float | None) -> None:
         obstacle: Exception | None = None
         with self.run.explained(), anyio.move_on_after(timeout_s) as limit:
             async with Tasks() as tasks:
@@ -68,14 +81,14 @@ class Attachment(Participant):
                 while True:
                     earlier, obstacle = obstacle, None
                     if (obstacle := await self._find_host()) is None:
-                        return self.file
+                        return
                     if obstacle is self.me.error or is_open_here(self.run.data_dir):
                         raise obstacle
                     if earlier is None:
                         LOG.warning("waiting for the store: %s", obstacle)
                     await anyio.sleep(POLL_S)
         if self._was_served:  # its successor is taking over, and its calls wait for that
-            return self.file
+            return
         raise obstacle or TimeoutError(
             f"{self.run.data_dir} was not ready within {timeout_s:g} s (open_timeout_s): its host may be loading, "
             f"waiting for its cluster, paused, or on another machine; see {self.run.log}"

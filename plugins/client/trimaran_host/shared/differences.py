@@ -46,7 +46,7 @@ class Difference(NamedTuple):
 
 
 def differences(own: Terms, running: Terms, named: Collection[str] = (), waived: Waived = ()) -> list[Difference]:
-    """`named`: the settings that the program has given. It accepts a server's values for all others."""
+    """Compare two sets of terms. A program accepts a server's values, except for the settings that it has `named`."""
     names, defaults, found = {*own.settings, *running.settings}, {}, []
     if running.is_server:
         names, defaults = {*own.settings, *named} - {*LOG_SETTINGS, PLUGIN_CODE}, _SERVER_DEFAULTS
@@ -68,7 +68,7 @@ def differences(own: Terms, running: Terms, named: Collection[str] = (), waived:
 
 
 def _are_copies(*paths: str) -> bool:
-    """Each release of an application may have its own folder, with the same policy or key in it."""
+    """Whether two files are equal. Each release of an application may have its own copy of a policy or key."""
     with suppress(OSError):
         return all(map(os.path.isabs, paths)) and filecmp.cmp(paths[0], paths[1], shallow=False)
     return False
@@ -84,26 +84,17 @@ def conflict(plan: Plan, running: Terms, facts: Facts, *, is_opening: bool) -> S
             f"{path} is open in {_holder(running)}, and {'; '.join(unsafe)}. Use the same everywhere; to change storage, "
             "encryption or access control, first stop all processes that have the store open"
         )
-    restores, host_restores = (each.settings.get("tasks.backup.restore") == "true" for each in (own, running))
-    if is_opening and restores and not host_restores and _was_not_restored(plan, running, facts):
-        return StoreConflictError(
-            f"{path} is open in a process without backup_restore, so that has had no effect: stop all "
-            "processes that have the store open, and use the same settings everywhere"
-        )
+    has_no_backup = is_opening and own.restores and not running.restores and BACKUP not in running.protections()
+    if has_no_backup and (not facts.has_data or is_unrelated_to_backup(path)):
+        return not_restored(plan, "began empty")
     return None
 
 
-def _was_not_restored(plan: Plan, running: Terms, facts: Facts) -> bool:
-    """Whether the store began empty, and has either no backup or no claim to it."""
-    if BACKUP not in running.protections():
-        return not facts.has_data or is_unrelated_to_backup(plan.data_dir)
-    urls = [each.settings.get("tasks.backup.url", "") for each in (plan.terms, running)]
-    # A remote URL is hashed, so it may be another spelling of the same place.
-    if all(map(os.path.isabs, urls)) and len(set(map(os.path.realpath, urls))) > 1:
-        return False
-    from trimaran_backup.tenure import read_tenure  # its package loads the plugin system
-
-    return (tenure := read_tenure(plan.data_dir)) is not None and not (tenure.source or tenure.claim)
+def not_restored(plan: Plan, finding: str) -> StoreConflictError:
+    return StoreConflictError(
+        f"{plan.data_dir} {finding}. It is open in a process without backup_restore, so that setting has had no effect: "
+        "stop all processes that have the store open, and use the same settings everywhere"
+    )
 
 
 def log_standing(plan: Plan, running: Terms, facts: Facts, *, is_opening: bool) -> None:

@@ -46,6 +46,8 @@ class Plan:
     named: Collection[str] = ()
     #: The keywords of the node, and the `ignored` and `doubtful` ones among them.
     pickled_settings: bytes = field(default=pickle.dumps(({}, [], ())), repr=False)
+    #: The terms have only a hash of a remote URL.
+    backup_options: Mapping[str, Any] = field(default_factory=dict, repr=False)
     environment: Mapping[str, str] = field(default_factory=lambda: dict(os.environ), repr=False)
     working_directory: str = field(default_factory=_working_directory)
     import_path: Collection[str] = field(default_factory=lambda: [str(each) for each in sys.path])
@@ -71,7 +73,8 @@ def make_plan(location: str | os.PathLike[str] | None, keywords: Mapping[str, An
     later: dict[str, str] = {name: repr(resolved.values[name]) for name in LOG_SETTINGS if name in given}
     later |= ({PLUGIN_CODE: code} if code else {}) | plugin_versions(given, resolved.config)
     terms = Terms(trimaran.__version__, comparable(given, resolved.config) | later)
-    return Plan(Path(os.path.realpath(resolved.config.data_dir)), terms, tuple(given), settings)
+    backup = resolved.config.plugin_options.get("tasks.backup", {})
+    return Plan(Path(os.path.realpath(resolved.config.data_dir)), terms, tuple(given), settings, backup)
 
 
 def is_config_file(path: str) -> bool:

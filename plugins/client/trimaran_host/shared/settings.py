@@ -56,7 +56,7 @@ def comparable(given: Mapping[str, Any], config: NodeConfig) -> dict[str, str]:
             text = os.path.abspath(os.path.expanduser(value)) if is_path else _hashed(value)
             if is_path and declared.is_secret(table, name) and not os.path.exists(text):  # it may not be a path
                 text = hash_of(repr(text))
-            if (table, name) == (BACKUP, "restore"):  # differences.py reads it
+            if (table, name) == (BACKUP, "restore"):  # `Terms.restores` reads it
                 text = str(value).lower()
             found[f"{table}.{name.replace('-', '_')}"] = text
     return found

@@ -65,6 +65,10 @@ class Terms(NamedTuple):
             return earlier.NO_DIGEST
         return hashlib.sha256(json.dumps(self, sort_keys=True).encode()).hexdigest()[:16]
 
+    @property
+    def restores(self) -> bool:
+        return self.settings.get("tasks.backup.restore") == "true"
+
     def stated_by(self, version: str) -> Terms:
         """The same terms in an earlier release."""
         return Terms(version, earlier.as_stated_by(version, self.settings, is_server=self.is_server), self.is_server)

@@ -16,6 +16,8 @@ import tomlkit
 from trimaran.api.gotext import escaped
 from trimaran.failures import StartupError
 from trimaran.node import NodeConfig
+from trimaran_backup.errors import ArchiveError
+from trimaran_backup.returning import Currency, currency_of
 from trimaran_cli.deployment.plan import CONFIG_FILE
 from trimaran_cli.deployment.seeding import Source
 from trimaran_host.shared.run_directory import RunDirectory
@@ -34,8 +36,20 @@ def omission_lines(source: Source, config: NodeConfig, *, has_backup_url: bool) 
     """Yield a line for each setting that is not carried over. `config` is that of a new member."""
     for what, remedy in _omissions(source, config, has_backup_url):
         yield escaped(f"Not carried over: {what}. To keep it, {remedy}")
+    yield from map(escaped, _newer_writes(source.path))
     if source.record is None:
         yield "The source has no record of its settings: compare its access control, checks and backup with the cluster's."
+
+
+def _newer_writes(path: Path) -> Iterator[str]:
+    if url := _path(_terms(path), "tasks.backup.url", ""):
+        try:
+            if currency_of(path, url) is Currency.BEHIND:
+                yield (
+                    f"Warning: {url} has writes that {path} lacks. To keep them, {_AGAIN} from the directory that ran last."
+                )
+        except (ArchiveError, StartupError) as error:
+            yield f"Warning: {path} could not be compared with its backup: {error}"
 
 
 def _omissions(source: Source, config: NodeConfig, has_backup_url: bool) -> Iterator[tuple[str, str]]:

@@ -28,6 +28,7 @@ from trimaran_backup.errors import ArchiveError
 from trimaran_backup.files import read_head
 from trimaran_backup.pacing import Budget
 from trimaran_backup.tenure import read_tenure
+from trimaran_host.shared import restore_check
 from trimaran_support import swapping
 
 AUTO = {"backup_url": "backup", "backup_restore": True}
@@ -40,6 +41,7 @@ def _in_folder(tmp_path, monkeypatch):
     monkeypatch.setattr(archiver, "RETRY_PAUSES_S", (0.0, 0.0))
     monkeypatch.setattr(starting, "_LISTING_S", 200.0)
     monkeypatch.setattr(starting, "_FIRST_LOOK_S", 200.0)
+    monkeypatch.setattr(restore_check, "LIMIT_S", 200.0)
     monkeypatch.setattr(ownership, "HEARTBEAT_S", 0.1)
     monkeypatch.setattr(ownership, "SILENCE_S", 1e9)
     monkeypatch.setattr(standby, "POLL_S", 0.05)
@@ -220,6 +222,39 @@ def test_worker_does_not_join_a_script_that_has_started_empty_beside_the_backup(
             with pytest.raises(trimaran.StoreConflictError, match="has had no effect"):
                 open_store_blocking("second", **AUTO | {"backup_url": url})
         open_store_blocking("second", **AUTO | {"backup_url": "its-own"}).close()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("script", [{"backup_url": "backup"}, {"backup_url": "elsewhere"}], ids=["same", "other URL"])
+def test_worker_does_not_join_a_script_in_an_outdated_directory(script):
+    run("old"), run("new")
+    with open_store_blocking("old", **script), pytest.raises(trimaran.StoreConflictError, match="lacks writes"):
+        open_store_blocking("old", **AUTO)
+    assert run("third") == 3
+
+
+@pytest.mark.long
+def test_worker_does_not_join_an_empty_store_whose_host_has_not_reached_an_archive(tmp_path, monkeypatch):
+    run("first")
+    monkeypatch.setattr(restore_check, "LIMIT_S", 1.0)
+    (tmp_path / "file").touch()
+    with open_store_blocking("second", backup_url="file/backup"):
+        with pytest.raises(trimaran.StoreConflictError, match="cannot be compared"):
+            open_store_blocking("second", **AUTO)
+        assert read_tenure(tmp_path / "second") is None
+
+
+@pytest.mark.long
+def test_worker_that_cannot_reach_the_archive_joins_only_a_store_that_has_owned_it(monkeypatch):
+    run("first")
+    monkeypatch.setattr(Directory, "pages", Mock(side_effect=ArchiveError("unreachable")))
+    with open_store_blocking("first", backup_url="backup"), open_store_blocking("first", **AUTO) as worker:
+        assert worker.increment("runs") == 2
+    with (
+        open_store_blocking("second", backup_url="backup"),
+        pytest.raises(trimaran.StoreConflictError, match="unreachable"),
+    ):
+        open_store_blocking("second", **AUTO)
 
 
 def test_folder_that_is_restored_by_hand_becomes_current(tmp_path):

@@ -19,7 +19,7 @@ from tests.plugins.tasks.backup.live import (
     restored,
 )
 from tests.system.cluster.harness import wait_for
-from trimaran import StorageError
+from trimaran import StorageError, StoreConflictError, open_store_blocking
 from trimaran_backup import s3 as s3_destination
 from trimaran_backup.destination import listing
 from trimaran_backup.errors import ArchiveError
@@ -158,6 +158,19 @@ def test_snapshot_in_cold_storage_fails_the_status_but_is_restored_once_it_can_b
     assert "storage class GLACIER" in cli("backup", "status", url, exit_code=1).stderr
     cli("backup", "status", url, "--verify")
     assert restored(url, tmp_path / "restored") == state
+
+
+def test_worker_joins_a_script_only_in_the_directory_that_ran_last(tmp_path, url):
+    worker = {"backup_url": url, "backup_restore": True}
+    for name in ("old", "new"):
+        with open_node_blocking(data_dir=tmp_path / name, **worker) as node:
+            node.increment("runs")
+    with open_store_blocking(tmp_path / "new", backup_url=url):
+        for other in (url, f"s3://{BUCKET}/{uuid.uuid4()}/", tmp_path / "local"):
+            open_store_blocking(tmp_path / "new", **worker | {"backup_url": other}).close()
+    for name in ("old", "empty"):
+        with open_store_blocking(tmp_path / name, backup_url=url), pytest.raises(StoreConflictError, match="no effect"):
+            open_store_blocking(tmp_path / name, **worker)
 
 
 def test_empty_store_restores_itself_but_not_from_a_missing_bucket(tmp_path, url):

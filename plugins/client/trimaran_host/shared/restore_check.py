@@ -1,0 +1,54 @@
+"""Keeps a program with `backup_restore` out of a store that a process without it has opened empty or outdated.
+
+The program's writes would be set aside at the next start. The host cannot tell it in time, because a host without
+`backup_restore` never waits for the archive, and may have another URL or none.
+"""
+
+from __future__ import annotations
+
+import os
+from typing import Final
+
+import anyio
+
+from trimaran.hooks.loader import make_options
+from trimaran_backup import trimaran_tasks
+from trimaran_backup.errors import ArchiveError
+from trimaran_backup.returning import Currency, currency_of
+from trimaran_backup.tenure import read_tenure
+from trimaran_host.shared import earlier_releases as earlier
+from trimaran_host.shared.decision import Facts
+from trimaran_host.shared.differences import not_restored
+from trimaran_host.shared.plan import Plan
+from trimaran_host.shared.terms import Terms
+from trimaran_settings.protections import BACKUP
+
+LIMIT_S = 10.0
+_POLL_S: Final = 0.25
+
+
+async def require_current(plan: Plan, running: Terms, facts: Facts) -> None:
+    """Compare the served store with the program's archive. Raises StoreConflictError, StorageError."""
+    writes_tenure = BACKUP in running.protections(facts.waived) and earlier.series(running.version) >= [0, 7]
+    if not writes_tenure and read_tenure(plan.data_dir) is None:
+        return
+    currency, problem = Currency.UNKNOWN, f"no result within {LIMIT_S:g} s"
+    try:
+        with anyio.move_on_after(LIMIT_S):
+            while (currency := await _compare(plan)) is Currency.UNKNOWN:  # noqa: ASYNC110  # the host is looking too
+                await anyio.sleep(_POLL_S)
+    except ArchiveError as error:
+        problem = str(error)
+    if currency is Currency.BEHIND:
+        raise not_restored(plan, "lacks writes that its backup has")
+    # As at a start, a store that has owned or restored an archive does not depend on reaching it.
+    tenure = read_tenure(plan.data_dir)
+    if currency is Currency.UNKNOWN and not (tenure and (tenure.claim or tenure.source)):
+        raise not_restored(plan, f"cannot be compared with its backup ({problem})")
+
+
+async def _compare(plan: Plan) -> Currency:
+    url = make_options(trimaran_tasks(), plan.backup_options).url
+    if "://" not in url:
+        url = os.path.join(plan.working_directory, os.path.expanduser(url))  # noqa: ASYNC240
+    return await anyio.to_thread.run_sync(currency_of, plan.data_dir, url, abandon_on_cancel=True)
