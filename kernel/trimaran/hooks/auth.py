@@ -140,7 +140,7 @@ class StampedTokens(Protocol):
     """An optional method of `Tokens` that rely on the auth revision, which a restore sets back."""
 
     def use_stamps(self, stamp_of: Callable[[str], str]) -> None:
-        """Called once, before any token is issued or resolved.
+        """Receive the function that gives a user's stamp. Called once, before any token is issued or resolved.
 
         A user's stamp is a short text that is not secret, and is the same on all members. It changes with the user's
         password, and at a restore. Put it into each token, and do not accept the token once the stamp differs.

@@ -23,7 +23,10 @@ class SecretUnavailableError(ValueError):
 
 
 class OptionField(NamedTuple):
-    """`hint` is `object` if the type cannot be resolved. `is_secret` and `is_path` are None if the field does not say."""
+    """One declared option of a plugin.
+
+    `hint` is `object` if the type cannot be resolved. `is_secret` and `is_path` are None if the field does not say.
+    """
 
     field: dataclasses.Field[Any]
     hint: Any
@@ -36,7 +39,10 @@ class OptionField(NamedTuple):
 
     @property
     def takes_reference(self) -> bool:
-        """A secret does, and any text that is not a path. A field that accepts a table gets it as it is."""
+        """Whether the option can come from a file or a variable.
+
+        A secret can, and so can any text that is not a path. A field that accepts a table gets it as it is.
+        """
         parts = parts_of(self.hint)
         is_table = any(isinstance(each, type) and issubclass(each, Mapping) for each in parts)
         is_text = str in parts or bytes in parts

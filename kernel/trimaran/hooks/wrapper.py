@@ -49,7 +49,7 @@ class Wrapper:
         return log
 
     def wrap_temporary_file(self, file: BinaryIO) -> BinaryIO:
-        """`file` is new and unnamed, and will hold a snapshot. The result must support read, write, seek and close."""
+        """Wrap a new, unnamed file that will hold a snapshot. The result must support read, write, seek and close."""
         return file
 
 

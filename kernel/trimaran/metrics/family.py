@@ -23,14 +23,14 @@ class FamilyKind(StrEnum):
 
 
 class Sample(NamedTuple):
-    """`labels` are the values of the family's labels, in order."""
+    """One value of a family. `labels` are the values of the family's labels, in order."""
 
     labels: tuple[str, ...]
     value: float | Histogram
 
 
 class Family(NamedTuple):
-    """`name` is complete: a counter's includes its `_total`, if it has one."""
+    """A metric with all its samples. `name` is complete: a counter's includes its `_total`, if it has one."""
 
     name: str
     kind: FamilyKind
@@ -57,7 +57,7 @@ def labelled(kind: FamilyKind, name: str, help: str, label: str, values: Mapping
 
 
 def named(name: str, help: str, label: str, value: str) -> Family:
-    """For a value that is text: the metric is 1, and the text is a label."""
+    """A family for a value that is text: the metric is 1, and the text is a label."""
     return Family(name, FamilyKind.GAUGE, help, (label,), (Sample((value,), 1),))
 
 
@@ -78,7 +78,7 @@ def merged(families: Iterable[Family]) -> Iterable[Family]:
 
 
 def checked_family(family: Family) -> Family:
-    """Raises for a counter or gauge that would break all of /metrics."""
+    """Validate a family. Raises for a counter or gauge that would break all of /metrics."""
     if not all(re.fullmatch("[a-zA-Z_][a-zA-Z0-9_]*", name) for name in (family.name, *family.labels)):
         raise ValueError(f"{family.name!r} or one of its labels is not a valid metric name")
     samples = [Sample(tuple(map(str, labels)), float(cast(float, value))) for labels, value in family.samples]

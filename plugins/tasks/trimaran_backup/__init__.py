@@ -6,7 +6,7 @@ destination.py where it is kept. catalog.py decides what can be restored, inspec
 recovery.py carry out a restore.
 
 ownership.py decides which store is current, from the archive's claims.py and a directory's tenure.py. starting.py restores
-that store's history (latest.py) into an empty directory (staging.py) or an outdated one (returning.py, guard.py),
+that store's folder (latest.py) into an empty directory (staging.py) or an outdated one (returning.py, guard.py),
 and standby.py waits for its owner. origins.py records each restore, and superseded.py deletes the earlier folders in time.
 """
 

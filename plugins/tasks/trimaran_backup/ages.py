@@ -1,4 +1,4 @@
-"""How old a timeline's snapshots are at least, measured without the time of day. Pure.
+"""How old a folder's snapshots are at least, measured without the time of day. Pure.
 
 A member adds the time on its monotonic clock to the ages that it finds in the archive, and stores them again. So time in
 which no member runs does not count, and a lost, outdated or overwritten record only delays the expiry.

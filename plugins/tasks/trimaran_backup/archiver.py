@@ -56,7 +56,7 @@ class Archiver:
         store = {name.replace("-", "_"): value for name, value in given.wrappers.get("encrypted", {}).items()}
         self._store_key_file = Path(store["key_file"]).absolute() if "key_file" in store else None
         # Without a data directory's tenure, it finds its folder by its log and its members.
-        tenure = Tenure(self._environment.new_timeline_id())
+        tenure = Tenure(self._environment.new_folder_id())
         self._ownership = ownership or Ownership(self._destination, tenure, lambda _: None, given.log)
         self._launcher = launcher or Launcher()
         self._memory = Memory()
@@ -90,13 +90,13 @@ class Archiver:
         finally:
             self._run = None
             run.heads.end()
-            self._memory.complete_id = run.position.timeline_id if run.position and run.is_complete else ""
+            self._memory.complete_id = run.position.folder_id if run.position and run.is_complete else ""
             if not is_denied:  # if the quorum is lost, no other member takes over
                 with self._last_attempt(FLUSH_S):
                     await changes.flush()
 
     async def at_stop(self, client: Client, is_leader: bool) -> None:
-        """Archive the writes that this member has acknowledged. Only the leader begins a timeline or a snapshot."""
+        """Archive the writes that this member has acknowledged. Only the leader begins a folder or a snapshot."""
         if self._ownership.is_frozen:
             return
         run = self._new_run(client)
@@ -110,7 +110,7 @@ class Archiver:
         with self._last_attempt(STOP_S):
             position = await self._patiently(changes.flush)
             if is_leader:
-                if position is None or position.timeline_id != self._memory.complete_id:
+                if position is None or position.folder_id != self._memory.complete_id:
                     position = await self._patiently(complete)
                 await record_ages(run, position.folder)
                 needs_review = not self._memory.is_reviewed

@@ -1,4 +1,4 @@
-"""Decides what a timeline can restore, for status, restore, revert, the metrics and expiry.
+"""Decides what a folder can restore, for status, restore, revert, the metrics and expiry.
 
 It uses the files' names, and what reading some of them has shown (inspection.py). Pure, apart from the
 functions that list them.
@@ -14,7 +14,7 @@ from trimaran_backup.clocks import Doubt, candidates, find_doubts, merged
 from trimaran_backup.destination import Destination, listing
 from trimaran_backup.errors import ArchiveError, MixedHistoriesError
 from trimaran_backup.files import read_head
-from trimaran_backup.names import HEAD, ArchiveFile, FileKind, Timeline
+from trimaran_backup.names import HEAD, ArchiveFile, FileKind, FolderName
 from trimaran_backup.ranges import Plan, find_ranges
 from trimaran_backup.ranges import Target as Target
 from trimaran_support.journal import Point
@@ -31,7 +31,7 @@ class Finding(NamedTuple):
 
 
 class Catalog:
-    """A timeline's files, and what they can restore. `now` is the reader's Unix time, one more clock to compare.
+    """A folder's files, and what they can restore. `now` is the reader's Unix time, one more clock to compare.
 
     Attributes:
         files: all that are listed, usable or not.
@@ -117,7 +117,7 @@ class Catalog:
         advice = "keep the files of different clusters, and those from before and after a restore, in separate folders"
         for file in self._named:
             first = self._named[0]
-            if file.timeline_id != first.timeline_id:
+            if file.folder_id != first.folder_id:
                 raise MixedHistoriesError(
                     f"{self.folder} mixes the files of two stores, in {first} and {file}: {advice}"
                 )
@@ -190,28 +190,28 @@ def _parsed(names: Iterable[str]) -> list[ArchiveFile]:
     return list(filter(None, map(ArchiveFile.parse, names)))
 
 
-def timelines(names: Iterable[str]) -> list[Timeline]:
-    """Parse the timelines among these names, oldest first."""
-    return sorted(filter(None, map(Timeline.parse, names)))
+def folder_names(names: Iterable[str]) -> list[FolderName]:
+    """Parse the folders among these names, oldest first."""
+    return sorted(filter(None, map(FolderName.parse, names)))
 
 
 def is_archive(names: Iterable[str]) -> bool:
-    return any(Timeline.parse(name) or ArchiveFile.parse(name) for name in names)
+    return any(FolderName.parse(name) or ArchiveFile.parse(name) for name in names)
 
 
 def catalogs(destination: Destination, clock: Clock | None = None) -> list[Catalog]:
-    """The catalog of each timeline in the destination, which may be one itself, oldest first. Blocks. Raises ArchiveError."""
+    """The catalog of each folder in the destination, which may be one itself, oldest first. Blocks. Raises ArchiveError."""
     names = listing(destination)
     if not is_archive(names):
         raise ArchiveError(
             f"{destination} has no continuous backup: pass the cluster's --backup-url, or a folder in it"
         )
-    folders = [destination] * bool(_parsed(names)) + [destination.folder(str(each)) for each in timelines(names)]
+    folders = [destination] * bool(_parsed(names)) + [destination.folder(str(each)) for each in folder_names(names)]
     return [Catalog.read(folder, clock) for folder in folders]
 
 
 def only_catalog(destination: Destination, clock: Clock | None = None) -> Catalog:
-    """The one timeline with data. Blocks. Raises ArchiveError if there are several."""
+    """The one folder with data. Blocks. Raises ArchiveError if there are several."""
     found = catalogs(destination, clock)
     found = [catalog for catalog in found if catalog.files] or found[-1:]
     if len(found) > 1:

@@ -1,6 +1,6 @@
-"""Archives the member's log entries at each interval, and decides which timeline they belong to.
+"""Archives the member's log entries at each interval, and decides which folder they belong to.
 
-Invariants: a timeline is continued only by the history that began it. The head is written after the files that it covers,
+Invariants: a folder is continued only by the history that began it. The head is written after the files that it covers,
 and also while nothing changes, so it shows up to when the archive is complete.
 """
 
@@ -22,7 +22,7 @@ from trimaran_backup.destination import Destination
 from trimaran_backup.errors import ArchiveError, ForbiddenError
 from trimaran_backup.files import LINK_BYTES, read_head, write_file
 from trimaran_backup.keeper import settle
-from trimaran_backup.names import ArchiveFile, FileKind, Timeline
+from trimaran_backup.names import ArchiveFile, FileKind, FolderName
 from trimaran_backup.pacing import Budget
 from trimaran_backup.run import Failures, Position, Run, request
 from trimaran_support.journal import READ_PATH, REPORT_BYTES, Link, Point, Query, Report, decode_entries
@@ -36,7 +36,7 @@ _NOWHERE: Final = Point(2**63, 0, 0, 0)
 
 
 class Changes:
-    """Its methods raise ApiError, and all but `repeat` also ArchiveError and StorageError."""
+    """Uploads log entries. Its methods raise ApiError, and all but `repeat` also ArchiveError and StorageError."""
 
     def __init__(self, run: Run) -> None:
         self._run = run
@@ -69,14 +69,14 @@ class Changes:
                 await trio.sleep(min(run.options.interval_s, _RETRY_MAX_S))
 
     async def resume(self) -> Position:
-        """Make one upload, to the timeline that this cluster continues or to a new one. Needs a quorum."""
+        """Make one upload, to the folder that this cluster continues or to a new one. Needs a quorum."""
         own, _ = await self._read(Query(_NOWHERE))
-        position = await self._step(await self._find(own) or await self._new_timeline(own), 0.0)
+        position = await self._step(await self._find(own) or await self._new_folder(own), 0.0)
         self._run.needs_review()
         return position
 
     async def flush(self) -> Position | None:
-        """Archive what this member has applied. Needs no quorum. None if the member does not continue any timeline."""
+        """Archive what this member has applied. Needs no quorum. None if the member does not continue any folder."""
         own, _ = await self._read(Query(_NOWHERE, is_local=True))
         position = self._run.position or await self._find(own)
         while position is not None:
@@ -96,54 +96,57 @@ class Changes:
         return Report.decode(data), data[REPORT_BYTES:]
 
     async def _find(self, own: Report) -> Position | None:
-        """Where the newest timeline of this cluster ends. Like a directory that is not shared, another user's is skipped."""
+        """Where the newest folder of this cluster ends. Like a directory that is not shared, another user's is skipped."""
         run, ownership = self._run, self._run.ownership
         root = await run.in_thread(ownership.look)
         found = [each for each in reversed(root.folders.values()) if each.cluster_id == own.cluster_id]
         if run.memory.begun:  # a retry must not return to the folder that it has left
             found = [each for each in found if each.id != run.memory.left_id]
         if ownership.gate is not None:  # a copy of this directory may have begun a newer one
-            found.sort(key=lambda each: each.id != ownership.tenure.timeline_id)
-        for timeline in found:
-            folder = run.destination.folder(str(timeline))
+            found.sort(key=lambda each: each.id != ownership.tenure.folder_id)
+        for folder_name in found:
+            folder = run.destination.folder(str(folder_name))
             with suppress(ForbiddenError):
-                tip = await run.in_thread(partial(self._tip, folder, timeline.id))
-                if timeline.id == ownership.tenure.timeline_id or await self._is_own(root, timeline, tip):
-                    await run.in_thread(partial(ownership.adopt, timeline.id))
+                tip = await run.in_thread(partial(self._tip, folder, folder_name.id))
+                if folder_name.id == ownership.tenure.folder_id or await self._is_own(root, folder_name, tip):
+                    await run.in_thread(partial(ownership.adopt, folder_name.id))
                     run.has_folder.set()
-                    return Position(folder, timeline.id, tip or own.reached)
+                    return Position(folder, folder_name.id, tip or own.reached)
         return None
 
-    async def _is_own(self, root: Root, timeline: Timeline, tip: Point | None) -> bool:
-        """An equal cluster ID proves nothing, because all stores with the default settings have the same."""
+    async def _is_own(self, root: Root, folder_name: FolderName, tip: Point | None) -> bool:
+        """Whether this cluster wrote the folder. Its ID proves nothing: all stores with default settings share it."""
         run = self._run
-        about = await run.in_thread(partial(read_about, run.destination.folder(str(timeline))))
+        about = await run.in_thread(partial(read_about, run.destination.folder(str(folder_name))))
         witness = await run.witness(tip or _NOWHERE)
         if about and about.incarnations and witness.incarnations:
             return not set(about.incarnations).isdisjoint(witness.incarnations)
-        return witness.knows_point or timeline.cluster_id in root.restores or witness.has_random_id
+        return witness.knows_point or folder_name.cluster_id in root.restores or witness.has_random_id
 
-    def _tip(self, folder: Destination, timeline_id: str) -> Point | None:
-        """Blocks. A listing may take minutes, so it is only made without a head. An outdated head causes an overlap."""
+    def _tip(self, folder: Destination, folder_id: str) -> Point | None:
+        """Find where the folder ends.
+
+        Blocks. A listing may take minutes, so it is only made without a head. An outdated head causes an overlap.
+        """
         head = read_head(folder)
         files = [head] if head else Catalog.read(folder).files
-        if self._written is not None and self._written.timeline_id == timeline_id:
+        if self._written is not None and self._written.folder_id == folder_id:
             files.append(self._written)
         # A snapshot may be ahead of the changes, which should not skip what is before it.
         ends = [file.end for file in files if file.kind is not FileKind.SNAPSHOT]
         return max(ends or [file.end for file in files], default=None)
 
-    async def _new_timeline(self, own: Report) -> Position:
+    async def _new_folder(self, own: Report) -> Position:
         run, ownership = self._run, self._run.ownership
         root = await run.in_thread(ownership.look)
         existing = list(root.folders.values())
         if run.memory.begun is None:
-            if ownership.tenure.timeline_id in root.folders:
-                run.memory.left_id = ownership.tenure.timeline_id
+            if ownership.tenure.folder_id in root.folders:
+                run.memory.left_id = ownership.tenure.folder_id
                 await run.in_thread(run.heads.leave)
-                await run.in_thread(partial(ownership.leave_folder, root, run.environment.new_timeline_id()))
+                await run.in_thread(partial(ownership.leave_folder, root, run.environment.new_folder_id()))
             number = existing[-1].number + 1 if existing else 1
-            run.memory.begun = Timeline(number, own.cluster_id, ownership.tenure.timeline_id)
+            run.memory.begun = FolderName(number, own.cluster_id, ownership.tenure.folder_id)
             source = ownership.tenure.source
             if existing and not (source and source.note):  # superseded.py deletes those
                 run.log.warning(
@@ -152,14 +155,14 @@ class Changes:
                     reason="the other folders have files of another cluster or user, or from before a restore",
                     next_step="if this store lacks their data, stop it and restore them. Retention applies only to this folder",
                 )
-        timeline = run.memory.begun
-        folder = run.destination.folder(str(timeline))
+        folder_name = run.memory.begun
+        folder = run.destination.folder(str(folder_name))
         await settle(run)  # first, because a folder without a note would count as an older release's
         await run.in_thread(folder.make)
         run.has_folder.set()
         run.oldest = run.newest = None
         run.is_complete = False
-        return Position(folder, timeline.id, own.reached)
+        return Position(folder, folder_name.id, own.reached)
 
     async def _wait_for_changes(self, after: Point, wait_s: float) -> tuple[Report, bytes]:
         """Wait for the next changes. `upload_now` ends the wait only if there is a new revision."""
@@ -178,12 +181,12 @@ class Changes:
         run, after = self._run, position.tip
         report, entries = await self._wait_for_changes(after, wait_s)
         self._read_at = trio.current_time()
-        if report.link is Link.DIVERGES or position.timeline_id in run.memory.abandoned:
+        if report.link is Link.DIVERGES or position.folder_id in run.memory.abandoned:
             is_behind = report.link is Link.DIVERGES and run.ownership.gate is not None and await run.is_alone()
             if is_behind:  # the folder has writes that this directory lacks
                 await run.in_thread(run.ownership.step_down)
             report, entries = report._replace(link=Link.DIVERGES), b""
-            position = await self._new_timeline(report)
+            position = await self._new_folder(report)
         key_id = await self._upload(position, report.reached, entries)
         if report.link is Link.GAP:
             run.memory.gaps += 1
@@ -220,14 +223,14 @@ class Changes:
         return self._run.environment.new_beat()
 
     def _write(self, position: Position, after: Point, entries: bytes, beat: int) -> str:
-        """Blocks. Returns the ID of the active key."""
-        folder, timeline_id, tip = position
+        """Upload the entries and the head. Blocks. Returns the ID of the active key."""
+        folder, folder_id, tip = position
         key = self._run.active_key()
         key_id = "" if key is None else key.id
         if self._contradicts_head(after, tip, entries):  # which is about to be replaced
-            write_file(folder, ArchiveFile(FileKind.HEAD, after.index, after, timeline_id), b"", None)
+            write_file(folder, ArchiveFile(FileKind.HEAD, after.index, after, folder_id), b"", None)
         if entries:
-            file = ArchiveFile(FileKind.CHANGES, after.index + 1, tip, timeline_id, key_id)
+            file = ArchiveFile(FileKind.CHANGES, after.index + 1, tip, folder_id, key_id)
             write_file(folder, file, after.fingerprint.to_bytes(LINK_BYTES) + entries, key)
             self._written = file
         self._run.heads.write(position, beat)

@@ -13,8 +13,8 @@ import re
 from collections.abc import Collection
 from typing import Final, NamedTuple
 
-from trimaran_backup.catalog import timelines
-from trimaran_backup.names import Timeline
+from trimaran_backup.catalog import folder_names
+from trimaran_backup.names import FolderName
 from trimaran_backup.origins import restores
 
 _CLAIM: Final = re.compile(r"claim-(\d{1,12})-([0-9a-f]{8})", re.ASCII)
@@ -23,17 +23,17 @@ _CLOSED: Final = re.compile(r"closed-(\d{1,12})-([0-9a-f]{8})-(\d{1,20})", re.AS
 
 class Claim(NamedTuple):
     number: int
-    timeline_id: str
+    folder_id: str
 
     def __str__(self) -> str:
-        return f"claim-{self.number}-{self.timeline_id}"
+        return f"claim-{self.number}-{self.folder_id}"
 
     def closed_note(self, second: int) -> str:
-        return f"closed-{self.number}-{self.timeline_id}-{second}"
+        return f"closed-{self.number}-{self.folder_id}-{second}"
 
 
-def aside_note(timeline_id: str) -> str:
-    return f"aside-{timeline_id}"
+def aside_note(folder_id: str) -> str:
+    return f"aside-{folder_id}"
 
 
 class Root:
@@ -47,54 +47,54 @@ class Root:
 
     def __init__(self, names: Collection[str]) -> None:
         self.names = names
-        self.folders = {each.id: each for each in timelines(names)}
+        self.folders = {each.id: each for each in folder_names(names)}
         self.restores = restores(names)
         found = (Claim(int(each[1]), each[2]) for each in map(_CLAIM.fullmatch, names) if each)
-        self.claims = sorted(found, key=lambda each: (each.number, each.timeline_id in self.folders, each.timeline_id))
+        self.claims = sorted(found, key=lambda each: (each.number, each.folder_id in self.folders, each.folder_id))
         self.closed = {Claim(int(each[1]), each[2]): int(each[3]) for each in map(_CLOSED.fullmatch, names) if each}
-        self._claim_of = {each.timeline_id: each for each in self.claims}
+        self._claim_of = {each.folder_id: each for each in self.claims}
 
     @property
     def last_number(self) -> int:
         return self.claims[-1].number if self.claims else 0
 
-    def claim_of(self, timeline_id: str) -> Claim | None:
-        return self._claim_of.get(timeline_id)
+    def claim_of(self, folder_id: str) -> Claim | None:
+        return self._claim_of.get(folder_id)
 
-    def is_aside(self, timeline_id: str) -> bool:
-        return aside_note(timeline_id) in self.names and timeline_id not in self._claim_of
+    def is_aside(self, folder_id: str) -> bool:
+        return aside_note(folder_id) in self.names and folder_id not in self._claim_of
 
-    def is_older_release(self, timeline_id: str) -> bool:
-        return timeline_id in self.folders and timeline_id not in self._claim_of and not self.is_aside(timeline_id)
+    def is_older_release(self, folder_id: str) -> bool:
+        return folder_id in self.folders and folder_id not in self._claim_of and not self.is_aside(folder_id)
 
-    def has_other_stores(self, timeline_id: str) -> bool:
-        return bool((self.folders.keys() | self._claim_of.keys()) - {timeline_id})
+    def has_other_stores(self, folder_id: str) -> bool:
+        return bool((self.folders.keys() | self._claim_of.keys()) - {folder_id})
 
-    def candidates(self) -> list[Timeline]:
+    def candidates(self) -> list[FolderName]:
         """The folders that can be the current one, oldest first: the claimed ones in that order, among those of 0.6."""
         places, number = {}, 0
         for claim in sorted(self._claim_of.values()):
-            if folder := self.folders.get(claim.timeline_id):
+            if folder := self.folders.get(claim.folder_id):
                 number = max(number, folder.number)
                 places[folder] = (number, claim.number)
         places |= {each: (each.number, 0) for each in self.folders.values() if self.is_older_release(each.id)}
         return sorted(places, key=lambda each: (places[each], each))
 
-    def after_last_claim(self) -> list[Timeline]:
+    def after_last_claim(self) -> list[FolderName]:
         """The folders that an older release has begun since then."""
         candidates = self.candidates()
         claimed = [at for at, each in enumerate(candidates) if each.id in self._claim_of]
         return candidates[claimed[-1] + 1 if claimed else 0 :]
 
-    def notes_of(self, timeline_id: str) -> list[str]:
-        notes = [claim.closed_note(second) for claim, second in self.closed.items() if claim.timeline_id == timeline_id]
-        notes += [str(each) for each in self.claims if each.timeline_id == timeline_id]
-        return [name for name in (*notes, aside_note(timeline_id)) if name in self.names]
+    def notes_of(self, folder_id: str) -> list[str]:
+        notes = [claim.closed_note(second) for claim, second in self.closed.items() if claim.folder_id == folder_id]
+        notes += [str(each) for each in self.claims if each.folder_id == folder_id]
+        return [name for name in (*notes, aside_note(folder_id)) if name in self.names]
 
     def outdated_notes(self, new: Claim) -> list[str]:
         """What no reader needs once this claim has succeeded: a folder keeps only its last claim, and no close note."""
-        kept = {each for each in self._claim_of.values() if each.timeline_id in self.folders} - {
-            self.claim_of(new.timeline_id)
+        kept = {each for each in self._claim_of.values() if each.folder_id in self.folders} - {
+            self.claim_of(new.folder_id)
         }
         closed = [claim.closed_note(second) for claim, second in self.closed.items() if claim.number < new.number]
         return closed + [str(each) for each in self.claims if each.number < new.number and each not in kept]

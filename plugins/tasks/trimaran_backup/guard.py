@@ -26,7 +26,7 @@ def after_swap(config: NodeConfig, log: Logger) -> None:
 
 
 def without_restore(config: NodeConfig) -> NodeConfig:
-    """A process that omits `backup_restore` must not accept the writes of a standby's clients. Raises StorageError."""
+    """Keep a standby's writes blocked when a process without `backup_restore` starts its host. Raises StorageError."""
     tenure, gate = read_tenure(config.data_dir), WriteGate()
     if tenure is None or not (tenure.has_given_up or tenure.state in (State.STANDBY, State.DISPLACED)):
         return config

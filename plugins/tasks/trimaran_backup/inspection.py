@@ -1,4 +1,4 @@
-"""Reads a timeline's files, and tells its catalog what they show. A restore and `--verify` make the same checks.
+"""Reads a folder's files, and tells its catalog what they show. A restore and `--verify` make the same checks.
 
 Everything blocks, and raises ArchiveError.
 """

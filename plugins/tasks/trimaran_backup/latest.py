@@ -1,4 +1,4 @@
-"""Chooses the history for an automatic restore. Everything here blocks, and raises ArchiveError.
+"""Chooses the folder for an automatic restore. Everything here blocks, and raises ArchiveError.
 
 That is the last one claimed (claims.py). Releases before 0.7 made no claims, so one of their folders counts if it is newer,
 unless it is an unchanged copy of a state that another has continued, as after a one-off container.
@@ -14,67 +14,67 @@ from trimaran_backup.claims import Root
 from trimaran_backup.destination import Destination, listing
 from trimaran_backup.errors import ArchiveError
 from trimaran_backup.files import read_head
-from trimaran_backup.names import AGES, HEAD, ArchiveFile, Timeline
+from trimaran_backup.names import AGES, HEAD, ArchiveFile, FolderName
 from trimaran_backup.origins import Origin, Restore, contained_revisions
 from trimaran_support.journal import Point
 
-#: A timeline that has had no snapshot for longer than this was failing, not starting.
+#: A folder that has had no snapshot for longer than this was failing, not starting.
 _FIRST_SNAPSHOT_S = 600
 
 
-class History(NamedTuple):
+class FolderInfo(NamedTuple):
     folder: Destination
-    #: Empty if the URL names the timeline's own folder.
-    timeline_id: str = ""
+    #: Empty if the URL names the folder itself.
+    folder_id: str = ""
     origin: Origin | None = None
-    #: For the chosen history: where it ends, and up to which revision it has each of the others.
+    #: For the chosen folder: where it ends, and up to which revision it has each of the others.
     tip: Point = Point(0, 0, 0, 0)
     contained: Mapping[str, int] = {}
 
-    def contains(self, timeline_id: str, revision: int) -> bool:
-        return self.contained.get(timeline_id, 0) >= revision
+    def contains(self, folder_id: str, revision: int) -> bool:
+        return self.contained.get(folder_id, 0) >= revision
 
     def restore_note(self, cluster_id: int, revision: int) -> str:
-        """All copies of one state get the same origin, even copies of copies."""
-        writer = self.origin.timeline_id if self.origin and self.origin.revision == revision else self.timeline_id
+        """Name the note of a restore. All copies of one state get the same origin, even copies of copies."""
+        writer = self.origin.folder_id if self.origin and self.origin.revision == revision else self.folder_id
         return writer and str(Restore(cluster_id, Origin(writer, revision), self.tip.second))
 
 
-def latest_history(
+def latest_folder(
     destination: Destination, root: Root, warn: Callable[[str], None], own_id: str = ""
-) -> History | None:
-    """None if nothing was archived. The folder with `own_id` is left out.
+) -> FolderInfo | None:
+    """Choose the folder to restore, other than `own_id`; None if nothing was archived.
 
-    A member that is killed just after its start leaves a timeline without a snapshot. That is skipped: like the writes
+    A member that is killed just after its start leaves a folder without a snapshot. That is skipped: like the writes
     after the last upload, its writes could never be restored.
     """
-    histories = [History(destination)] if any(map(ArchiveFile.parse, root.names)) else []
-    histories += [_history(destination, root, each) for each in root.candidates() if each.id != own_id]
+    infos = [FolderInfo(destination)] if any(map(ArchiveFile.parse, root.names)) else []
+    infos += [_info_of(destination, root, each) for each in root.candidates() if each.id != own_id]
     found, revision, skipped = None, 1, []
-    while histories and found is None:
-        catalog = Catalog.read((history := histories.pop()).folder)
+    while infos and found is None:
+        catalog = Catalog.read((info := infos.pop()).folder)
         if catalog.tip is None or not catalog.has_snapshot:
-            if not (catalog.tip and history.origin and catalog.tip.revision == history.origin.revision):
+            if not (catalog.tip and info.origin and catalog.tip.revision == info.origin.revision):
                 skipped.append(catalog)
-        elif root.claim_of(history.timeline_id) or _is_latest(history, catalog.tip, histories, warn):
-            found, revision = history._replace(tip=catalog.tip), catalog.tip.revision
+        elif root.claim_of(info.folder_id) or _is_latest(info, catalog.tip, infos, warn):
+            found, revision = info._replace(tip=catalog.tip), catalog.tip.revision
     for each in skipped:
         if each.tip.revision != revision if each.tip else HEAD in listing(each.folder) and not read_head(each.folder):
             problem = f"{each.folder} has the newest writes, but no full snapshot"
             if found is None or not _was_just_begun(each):
                 raise ArchiveError(f"{problem}: to continue without them, move it away")
             warn(f"{problem}, because its member stopped just after its start: they are lost")
-    if found is None or (timeline := root.folders.get(found.timeline_id)) is None:
+    if found is None or (folder_name := root.folders.get(found.folder_id)) is None:
         return found
-    contained = contained_revisions(list(root.folders.values()), root.restores, timeline, revision)
-    _check_left_behind(destination, root, timeline, contained, warn, own_id)
+    contained = contained_revisions(list(root.folders.values()), root.restores, folder_name, revision)
+    _check_left_behind(destination, root, folder_name, contained, warn, own_id)
     return found._replace(contained={each.id: shared for each, shared in contained.items()})
 
 
 def starting_owner(destination: Destination, root: Root) -> str:
     """The ID of the owner's folder if that may be about to get its first snapshot. A standby looks at it again later."""
     for claim in root.claims[-1:]:
-        folder = root.folders.get(claim.timeline_id)
+        folder = root.folders.get(claim.folder_id)
         if folder and claim not in root.closed:
             catalog = Catalog.read(destination.folder(str(folder)))
             if catalog.tip is None or _was_just_begun(catalog):
@@ -82,16 +82,16 @@ def starting_owner(destination: Destination, root: Root) -> str:
     return ""
 
 
-def _history(destination: Destination, root: Root, timeline: Timeline) -> History:
-    record = root.restores.get(timeline.cluster_id)
-    return History(destination.folder(str(timeline)), timeline.id, record and record.origin)
+def _info_of(destination: Destination, root: Root, folder_name: FolderName) -> FolderInfo:
+    record = root.restores.get(folder_name.cluster_id)
+    return FolderInfo(destination.folder(str(folder_name)), folder_name.id, record and record.origin)
 
 
 def _check_left_behind(
     destination: Destination,
     root: Root,
-    chosen: Timeline,
-    contained: Mapping[Timeline, int],
+    chosen: FolderName,
+    contained: Mapping[FolderName, int],
     warn: Callable[[str], None],
     own_id: str,
 ) -> None:
@@ -100,30 +100,33 @@ def _check_left_behind(
     before = candidates[: candidates.index(chosen)][-1:] if root.claim_of(chosen.id) else []
     aside = [each for each in root.folders.values() if root.is_aside(each.id) and each > chosen and each.id != own_id]
     for each in (*before, *aside):
-        history = _history(destination, root, each)
-        shared = contained.get(each) or (history.origin.revision if history.origin and each in aside else 1)
-        if (head := read_head(history.folder)) is None or head.end.revision <= shared:
+        info = _info_of(destination, root, each)
+        shared = contained.get(each) or (info.origin.revision if info.origin and each in aside else 1)
+        if (head := read_head(info.folder)) is None or head.end.revision <= shared:
             continue
         is_copy = any(other.cluster_id == each.cluster_id for other in candidates)
-        if history.origin and each in aside and not is_copy:
+        if info.origin and each in aside and not is_copy:
             raise ArchiveError(
-                f"{history.folder} has writes of a store that ran beside the owner of {destination}{chosen}: move it away, "
+                f"{info.folder} has writes of a store that ran beside the owner of {destination}{chosen}: move it away, "
                 "or restore it by hand to make it current, which leaves the owner's later writes behind"
             )
         if each in contained:
             warn(
-                f"two stores ran at the same time: the last writes in {history.folder} are not restored, but stay in that folder"
+                f"two stores ran at the same time: the last writes in {info.folder} are not restored, but stay in that folder"
             )
         elif each in before and chosen.cluster_id not in root.restores:  # nothing records its source
             warn(
-                f"{history.folder} is from before a restore by hand: any writes after the restored point stay only in that folder"
+                f"{info.folder} is from before a restore by hand: any writes after the restored point stay only in that folder"
             )
         else:
-            warn(f"{history.folder} has writes of another store, which are not restored, but stay in that folder")
+            warn(f"{info.folder} has writes of another store, which are not restored, but stay in that folder")
 
 
-def _is_latest(newer: History, tip: Point, earlier: list[History], warn: Callable[[str], None]) -> bool:
-    """Raises if an earlier history with other writes has outlived it, or has more: only a person can choose."""
+def _is_latest(newer: FolderInfo, tip: Point, earlier: list[FolderInfo], warn: Callable[[str], None]) -> bool:
+    """Whether a folder without a claim supersedes the earlier ones.
+
+    Raises if an earlier folder with other writes has outlived it, or has more: only a person can choose.
+    """
     heads = [(each, head.end) for each in earlier if (head := read_head(each.folder))]
     rivals = [each for each, end in heads if newer.origin and _continues(each, end, newer.origin)]
     killed = [each for each in rivals if _was_just_begun(Catalog.read(each.folder))]  # nothing can restore these
@@ -133,7 +136,7 @@ def _is_latest(newer: History, tip: Point, earlier: list[History], warn: Callabl
         if rivals:
             return False
         # An idle copy must not make its source seem to have run for longer.
-        tip = next((end for each, end in heads if each.timeline_id == newer.origin.timeline_id), tip)
+        tip = next((end for each, end in heads if each.folder_id == newer.origin.folder_id), tip)
     for each, end in heads:
         is_ahead = each in rivals and (end.second > tip.second or end.revision > tip.revision)
         if is_ahead or end.made > max(tip.second, tip.made):
@@ -152,12 +155,12 @@ def _is_latest(newer: History, tip: Point, earlier: list[History], warn: Callabl
     return True
 
 
-def _continues(history: History, end: Point, origin: Origin) -> bool:
-    return end.revision > origin.revision and (history.timeline_id == origin.timeline_id or history.origin == origin)
+def _continues(info: FolderInfo, end: Point, origin: Origin) -> bool:
+    return end.revision > origin.revision and (info.folder_id == origin.folder_id or info.origin == origin)
 
 
 def _was_just_begun(catalog: Catalog) -> bool:
-    """The ages are written after the first snapshot, so they show that one was deleted."""
+    """Whether a folder still awaits its first snapshot. If it has ages, it had one that was deleted."""
     if catalog.head is None or catalog.has_snapshot or AGES in listing(catalog.folder):
         return False
     return all(abs(catalog.head.end.second - file.end.second) <= _FIRST_SNAPSHOT_S for file in catalog.files)

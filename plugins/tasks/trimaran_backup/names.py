@@ -28,7 +28,7 @@ _FILE: Final = re.compile(
 )
 
 
-class Timeline(NamedTuple):
+class FolderName(NamedTuple):
     """The folder for one unbroken history of one cluster. `id` is random."""
 
     number: int
@@ -39,10 +39,10 @@ class Timeline(NamedTuple):
         return f"{self.number:03}-{self.cluster_id:x}-{self.id}/"
 
     @staticmethod
-    def parse(name: str) -> Timeline | None:
+    def parse(name: str) -> FolderName | None:
         found = _FOLDER.fullmatch(name)
-        timeline = found and Timeline(int(found[1]), int(found[2], 16), found[3])
-        return timeline if timeline and str(timeline) == name else None
+        folder_name = found and FolderName(int(found[1]), int(found[2], 16), found[3])
+        return folder_name if folder_name and str(folder_name) == name else None
 
 
 class FileKind(StrEnum):
@@ -60,24 +60,24 @@ class ArchiveFile(NamedTuple):
     kind: FileKind
     first_index: int
     end: Point
-    timeline_id: str
+    folder_id: str
     key_id: str = ""
 
     def __str__(self) -> str:
         end, key = self.end, f".key-{self.key_id}" if self.key_id else ""
         time = f"{datetime.fromtimestamp(end.second, UTC):%Y%m%dT%H%M%SZ}"
         point = f"{end.index}-r{end.revision}-t{end.made}-{end.fingerprint:08x}"
-        return f"{time}-{self.kind}-{self.first_index}-{point}-{self.timeline_id}{key}"
+        return f"{time}-{self.kind}-{self.first_index}-{point}-{self.folder_id}{key}"
 
     @staticmethod
     def parse(name: str) -> ArchiveFile | None:
         found = _FILE.fullmatch(name)
         if found is None:
             return None
-        time, kind, first, last, revision, made, fingerprint, timeline_id, key_id = found.groups("")
+        time, kind, first, last, revision, made, fingerprint, folder_id, key_id = found.groups("")
         try:
             second = int(datetime.fromisoformat(time).timestamp())
         except ValueError:
             return None
         end = Point(int(last), int(revision), second, int(fingerprint, 16), int(made))
-        return ArchiveFile(FileKind(kind), int(first), end, timeline_id, key_id)
+        return ArchiveFile(FileKind(kind), int(first), end, folder_id, key_id)

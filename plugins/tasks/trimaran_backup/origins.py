@@ -6,15 +6,15 @@ import re
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final, NamedTuple
 
-from trimaran_backup.names import Timeline
+from trimaran_backup.names import FolderName
 
 _NAME: Final = re.compile(r"restored-([0-9a-f]{1,16})-from-([0-9a-f]{8})-r(\d{1,20})-t(\d{1,20})", re.ASCII)
 
 
 class Origin(NamedTuple):
-    """A restored revision, and the timeline that has written it."""
+    """A restored revision, and the folder that has written it."""
 
-    timeline_id: str
+    folder_id: str
     revision: int
 
 
@@ -26,7 +26,7 @@ class Restore(NamedTuple):
     second: int
 
     def __str__(self) -> str:
-        return f"restored-{self.cluster_id:x}-from-{self.origin.timeline_id}-r{self.origin.revision}-t{self.second}"
+        return f"restored-{self.cluster_id:x}-from-{self.origin.folder_id}-r{self.origin.revision}-t{self.second}"
 
 
 def restores(names: Iterable[str]) -> dict[int, Restore]:
@@ -37,16 +37,16 @@ def restores(names: Iterable[str]) -> dict[int, Restore]:
 
 
 def contained_revisions(
-    folders: Sequence[Timeline], records: Mapping[int, Restore], own: Timeline, revision: int
-) -> dict[Timeline, int]:
+    folders: Sequence[FolderName], records: Mapping[int, Restore], own: FolderName, revision: int
+) -> dict[FolderName, int]:
     """For each ancestor of `own`, and each copy of one: up to which revision `own` at `revision` has the same history."""
     origins = {each.id: records[each.cluster_id].origin for each in folders if each.cluster_id in records}
     ancestors, origin = {own.id: revision}, origins.get(own.id)
-    while origin and origin.timeline_id not in ancestors:
-        ancestors[origin.timeline_id] = origin.revision
-        origin = origins.get(origin.timeline_id)
+    while origin and origin.folder_id not in ancestors:
+        ancestors[origin.folder_id] = origin.revision
+        origin = origins.get(origin.folder_id)
     copies = {
-        name: each.revision for name, each in origins.items() if each.revision <= ancestors.get(each.timeline_id, 0)
+        name: each.revision for name, each in origins.items() if each.revision <= ancestors.get(each.folder_id, 0)
     }
     shared = copies | ancestors
     return {each: shared[each.id] for each in folders if each.id in shared}

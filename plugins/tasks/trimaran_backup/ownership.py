@@ -21,7 +21,7 @@ from trimaran_backup.claims import Claim, Root, aside_note
 from trimaran_backup.destination import Destination, listing
 from trimaran_backup.errors import ArchiveError, ForbiddenError
 from trimaran_backup.files import read_head, write_note
-from trimaran_backup.latest import History, latest_history
+from trimaran_backup.latest import FolderInfo, latest_folder
 from trimaran_backup.names import ArchiveFile
 from trimaran_backup.tenure import Source, State, Tenure
 
@@ -46,7 +46,7 @@ class Verdict(Enum):
 
 
 class _Owner(NamedTuple):
-    """`pulse` changes with each heartbeat and each claim."""
+    """The owner, as last seen. `pulse` changes with each heartbeat and each claim."""
 
     folder: str
     pulse: str
@@ -61,7 +61,10 @@ def _heartbeat(folder: Destination) -> ArchiveFile | None:
 
 
 class Ownership:
-    """`save` stores the tenure durably. Only a lone store with `backup_restore` has a gate, and is ever stopped."""
+    """One store's claim to an archive.
+
+    `save` stores the tenure durably. Only a lone store with `backup_restore` has a gate, and is ever stopped.
+    """
 
     def __init__(
         self,
@@ -77,8 +80,8 @@ class Ownership:
         self.is_current = False
         #: The owner's folder, and the error of the last claim.
         self.owner, self.problem = str(destination), ""
-        #: After OUTDATED: the history that is newer.
-        self.newer: History | None = None
+        #: After OUTDATED: the folder that is newer.
+        self.newer: FolderInfo | None = None
         #: While it accepts no writes as a standby, it has nothing to archive.
         self.is_frozen = False
         self._pulse: str | None = None
@@ -140,9 +143,9 @@ class Ownership:
         return self._pulse or ""
 
     def _owner(self, root: Root) -> _Owner:
-        own = self.tenure.timeline_id
-        claim = next((each for each in reversed(root.claims) if each.timeline_id != own), None)
-        claimed = claim and root.folders.get(claim.timeline_id)
+        own = self.tenure.folder_id
+        claim = next((each for each in reversed(root.claims) if each.folder_id != own), None)
+        claimed = claim and root.folders.get(claim.folder_id)
         older = [each for each in root.after_last_claim()[-_WATCHED_MAX:] if each.id != own]
         watched = [claimed, *older] if claimed else older
         heads = [_heartbeat(self.destination.folder(str(each))) for each in watched]
@@ -153,18 +156,21 @@ class Ownership:
         return _Owner(folder, " ".join(map(str, [claim, *heads])), has_closed, max(seconds, default=2**63))
 
     def is_outdated(self, root: Root) -> bool:
-        """A frozen store compares positions in the log, because leases and users have no revision."""
+        """Whether the archive has moved on from the restored point. Sets `newer`.
+
+        A frozen store compares positions in the log, because leases and users have no revision.
+        """
         source = self.tenure.source
         if source and source.is_rewind:
             return False
-        history = latest_history(self.destination, root, self._lost_writes, self.tenure.timeline_id)
+        latest = latest_folder(self.destination, root, self._lost_writes, self.tenure.folder_id)
         is_same = (
-            history is not None
+            latest is not None
             and source is not None
-            and (history.timeline_id, history.tip.revision) == (source.timeline_id, source.revision)
-            and (self.gate is None or history.tip.index == source.index)
+            and (latest.folder_id, latest.tip.revision) == (source.folder_id, source.revision)
+            and (self.gate is None or latest.tip.index == source.index)
         )
-        self.newer = None if is_same else history
+        self.newer = None if is_same else latest
         return self.newer is not None
 
     def _lost_writes(self, problem: str) -> None:
@@ -173,8 +179,8 @@ class Ownership:
         )
 
     def _claim(self, root: Root, is_still_free: Callable[[], bool] = lambda: True) -> bool:
-        """A directory's numbers never go down, even in another archive. So a rival is any claim that is new."""
-        claim = Claim(max(root.last_number, self.tenure.claim) + 1, self.tenure.timeline_id)
+        """Try to claim. A directory's numbers never go down, even in another archive, so any new claim is a rival."""
+        claim = Claim(max(root.last_number, self.tenure.claim) + 1, self.tenure.folder_id)
         self.update(is_essential=True, claim=claim.number, is_closed=False)
         self._announce_origin(root)
         write_note(self.destination, str(claim), b"")
@@ -197,23 +203,23 @@ class Ownership:
 
     # A store that archives.
 
-    def adopt(self, timeline_id: str) -> None:
-        """Its log or its members have proved that this folder is its own."""
-        if timeline_id != self.tenure.timeline_id:
+    def adopt(self, folder_id: str) -> None:
+        """Continue a folder that the store's log or members have proved to be its own."""
+        if folder_id != self.tenure.folder_id:
             self.is_current = False
-            self.update(timeline_id=timeline_id, claim=0, source=None)
+            self.update(folder_id=folder_id, claim=0, source=None)
 
     def leave_folder(self, root: Root, new_id: str) -> None:
-        """It cannot continue its folder. If that was current, the new one succeeds it like a restore by hand."""
-        old, state = self.tenure.timeline_id, self.tenure.state
+        """Move to a new folder. If the old one was current, the new one succeeds it like a restore by hand."""
+        old, state = self.tenure.folder_id, self.tenure.state
         was_current = [each.id for each in root.candidates()[-1:]] == [old]
         self.is_current, self._pulse = False, None
         source = Source(old, 0, 0, is_rewind=True) if was_current else None
-        self.update(timeline_id=new_id, state=state if state is State.DISPLACED else State.CANDIDATE, source=source)
+        self.update(folder_id=new_id, state=state if state is State.DISPLACED else State.CANDIDATE, source=source)
 
     def is_behind(self, root: Root) -> bool:
         """Whether another store, or a later copy of this directory, has become current since this one was."""
-        own = self.tenure.timeline_id
+        own = self.tenure.folder_id
         if claim := root.claim_of(own):
             known, noted = (self.tenure.claim, self.tenure.is_closed), (claim.number, claim in root.closed)
             is_old_copy = self.gate is not None and self.tenure.claim > 0 and known < noted
@@ -221,13 +227,13 @@ class Ownership:
                 return True
         if [each.id for each in root.after_last_claim()] in ([], [own]):
             return claim is None and not root.after_last_claim()
-        history = latest_history(self.destination, root, lambda _: None)
-        return history is not None and history.timeline_id != own and not history.contains(own, history.tip.revision)
+        latest = latest_folder(self.destination, root, lambda _: None)
+        return latest is not None and latest.folder_id != own and not latest.contains(own, latest.tip.revision)
 
     def reopen(self, root: Root) -> bool:
         """For the current store: make sure that it has a claim that is not closed. False if there was a rival."""
         with self._lock:
-            claim = root.claim_of(self.tenure.timeline_id)
+            claim = root.claim_of(self.tenure.folder_id)
             if claim is None or claim in root.closed:
                 return self._claim(root)
             self.update(state=State.OWNER, claim=max(claim.number, self.tenure.claim), is_closed=False)
@@ -238,7 +244,7 @@ class Ownership:
         """Find out whether this store is current, and claim if it may. Call it before it begins a folder, and regularly."""
         with self._lock:
             root, tenure = self.look(), self.tenure
-            own, source = tenure.timeline_id, tenure.source
+            own, source = tenure.folder_id, tenure.source
             claim = root.claim_of(own)
             if tenure.state is State.DISPLACED:
                 self._stay_aside(root)
@@ -253,7 +259,7 @@ class Ownership:
                     self.reopen(root)
                 elif not self.may_be_withdrawn(root):
                     self.step_down()
-            elif source and source.timeline_id in root.folders and tenure.state is not State.OWNER:
+            elif source and source.folder_id in root.folders and tenure.state is not State.OWNER:
                 verdict = self.contend(now, unix_time)
                 if verdict is not Verdict.CLAIMED:
                     self._stay_aside(root)
@@ -268,7 +274,7 @@ class Ownership:
     def may_be_withdrawn(self, root: Root) -> bool:
         """Whether the last claim is one that it sees for the first time, and that has no folder yet."""
         earlier, self._newest_claims = self._newest_claims, root.claims[-1:]
-        return any(each.timeline_id not in root.folders and each not in earlier for each in self._newest_claims)
+        return any(each.folder_id not in root.folders and each not in earlier for each in self._newest_claims)
 
     def _refuse_unrelated(self) -> None:
         """Refuse writes, now that the store's log has shown that no folder is its own. Its next start fails with the remedies."""
@@ -279,7 +285,7 @@ class Ownership:
             )
 
     def _stay_aside(self, root: Root) -> None:
-        own = self.tenure.timeline_id
+        own = self.tenure.folder_id
         if not (root.claim_of(own) or root.is_older_release(own) or root.is_aside(own)):
             self.update()
             self._announce_origin(root)
@@ -312,7 +318,7 @@ class Ownership:
         """
         with self._lock:
             root, head = self.look(), read_head(folder)
-            if head and (claim := root.claim_of(self.tenure.timeline_id)) and claim.number == root.last_number:
+            if head and (claim := root.claim_of(self.tenure.folder_id)) and claim.number == root.last_number:
                 self.update(is_essential=True, claim=max(claim.number, self.tenure.claim), is_closed=True)
                 self.is_current = False
                 write_note(self.destination, claim.closed_note(head.end.second), b"")

@@ -25,7 +25,7 @@ from trimaran_backup.claims import Root
 from trimaran_backup.destination import listing
 from trimaran_backup.errors import ArchiveError
 from trimaran_backup.inspection import Inspector, Progress, no_progress
-from trimaran_backup.latest import latest_history
+from trimaran_backup.latest import latest_folder
 from trimaran_backup.ranges import Target as Target
 from trimaran_backup.replay import Rebuilt, rebuilt
 from trimaran_backup.tenure import Source, Tenure, write_tenure
@@ -96,9 +96,9 @@ def restore_by_hand(
     catalog = only_catalog(open_destination(url), time.time)
     found = restore_archive(url, target, config, keys, bump_revision, progress)
     if catalog.tip is not None:
-        timeline_id, revision = catalog.files[0].timeline_id, found.restored.revision - bump_revision
-        is_rewind = revision < catalog.tip.revision or not _is_current(str(catalog.folder), timeline_id)
-        source = Source(timeline_id, catalog.tip.index, revision, is_rewind)
+        folder_id, revision = catalog.files[0].folder_id, found.restored.revision - bump_revision
+        is_rewind = revision < catalog.tip.revision or not _is_current(str(catalog.folder), folder_id)
+        source = Source(folder_id, catalog.tip.index, revision, is_rewind)
         write_tenure(config.data_dir, Tenure(secrets.token_hex(4), source=source))
     return found._replace(problems=[*problems, *found.problems])
 
@@ -109,15 +109,15 @@ def _current_folder(url: str, warn: Callable[[str], None]) -> str:
     root = Root(listing(archive))
     if any(root.claim_of(each.id) and each.cluster_id in root.restores for each in root.candidates()[-1:]):
         with suppress(ArchiveError):  # then the restore lists the folders
-            return str(history.folder) if (history := latest_history(archive, root, warn)) else url
+            return str(latest.folder) if (latest := latest_folder(archive, root, warn)) else url
     return url
 
 
-def _is_current(folder_url: str, timeline_id: str) -> bool:
+def _is_current(folder_url: str, folder_id: str) -> bool:
     with suppress(ArchiveError):  # then a person has chosen
         archive = open_destination(folder_url.rstrip("/").rpartition("/")[0] + "/")
-        history = latest_history(archive, Root(listing(archive)), lambda _: None)
-        return history is not None and history.timeline_id == timeline_id
+        latest = latest_folder(archive, Root(listing(archive)), lambda _: None)
+        return latest is not None and latest.folder_id == folder_id
     return False
 
 

@@ -11,7 +11,7 @@ from typing import Final
 from trimaran.hooks.log import QuietLog
 from trimaran_backup.claims import Root
 from trimaran_backup.destination import listing
-from trimaran_backup.latest import latest_history
+from trimaran_backup.latest import latest_folder
 from trimaran_backup.ownership import Ownership
 from trimaran_backup.tenure import State, read_tenure
 from trimaran_backup.urls import open_destination
@@ -35,7 +35,7 @@ def currency_of(data_dir: Path, url: str) -> Currency:
     destination = open_destination(url)
     root = Root(listing(destination))  # first, because a store saves its tenure before it writes to the archive
     tenure = read_tenure(data_dir)
-    if not root.has_other_stores(tenure.timeline_id if tenure else ""):
+    if not root.has_other_stores(tenure.folder_id if tenure else ""):
         return Currency.CURRENT
     if tenure is None:
         return Currency.UNKNOWN
@@ -56,8 +56,8 @@ def is_behind(ownership: Ownership, older_cluster_id: int | None = None) -> bool
     """
     for _ in range(_REOPENINGS_MAX):
         root, tenure = ownership.look(), ownership.tenure
-        claim = root.claim_of(tenure.timeline_id)
-        if not (claim or root.has_other_stores(tenure.timeline_id)):
+        claim = root.claim_of(tenure.folder_id)
+        if not (claim or root.has_other_stores(tenure.folder_id)):
             return False
         if older_cluster_id is not None:
             return _is_older_store_behind(ownership, root, older_cluster_id)
@@ -73,17 +73,17 @@ def is_behind(ownership: Ownership, older_cluster_id: int | None = None) -> bool
 
 
 def _is_candidate(ownership: Ownership, root: Root) -> bool:
-    own = ownership.tenure.timeline_id
+    own = ownership.tenure.folder_id
     return ownership.tenure.state is State.STANDBY or not (root.claim_of(own) or root.is_older_release(own))
 
 
 def _is_candidate_behind(ownership: Ownership, root: Root) -> bool:
     tenure = ownership.tenure
-    is_restored = tenure.state is not State.OWNER and tenure.source and tenure.source.timeline_id in root.folders
+    is_restored = tenure.state is not State.OWNER and tenure.source and tenure.source.folder_id in root.folders
     if not (tenure.state is State.STANDBY or is_restored):
         raise UnrelatedError("has another store's backup")
     is_outdated = ownership.is_outdated(root)
-    if is_outdated and root.is_aside(tenure.timeline_id):
+    if is_outdated and root.is_aside(tenure.folder_id):
         raise UnrelatedError("has writes that this store lacks, and the reverse")
     return is_outdated
 
@@ -96,5 +96,5 @@ def _is_older_store_behind(ownership: Ownership, root: Root, cluster_id: int) ->
     own = [each.id for each in root.folders.values() if each.cluster_id == cluster_id]
     if not own and cluster_id not in root.restores:
         raise UnrelatedError("has another store's backup")
-    history = latest_history(ownership.destination, root, lambda _: None)
-    return history is not None and history.timeline_id not in own
+    latest = latest_folder(ownership.destination, root, lambda _: None)
+    return latest is not None and latest.folder_id not in own

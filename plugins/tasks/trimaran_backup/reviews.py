@@ -159,7 +159,7 @@ class Reviews:
                 if found.problem:
                     run.found_unusable(file, found.problem)
         except MixedHistoriesError:
-            run.memory.abandoned.add(position.timeline_id)
+            run.memory.abandoned.add(position.folder_id)
             run.is_complete = False
             raise
         catalog = await run.in_thread(partial(catalog.with_findings, catalog.findings | run.findings))

@@ -22,7 +22,7 @@ from trimaran_backup.errors import ArchiveError
 from trimaran_backup.files import write_head
 from trimaran_backup.inspection import Inspector
 from trimaran_backup.launcher import Launcher
-from trimaran_backup.names import ArchiveFile, FileKind, Timeline
+from trimaran_backup.names import ArchiveFile, FileKind, FolderName
 from trimaran_backup.options import RETENTION_S, BackupOptions
 from trimaran_backup.ownership import Ownership
 from trimaran_backup.urls import open_destination
@@ -55,7 +55,7 @@ class Environment:
     def new_beat(self) -> int:
         return secrets.randbits(32)
 
-    def new_timeline_id(self) -> str:
+    def new_folder_id(self) -> str:
         return secrets.token_hex(4)
 
 
@@ -64,17 +64,17 @@ class Memory:
     """What a member keeps from one run to the next.
 
     Attributes:
-        begun: a new timeline until it is written to. A failed upload may still arrive, so a retry must use the same one.
-        left_id: the timeline that it last left for a new one.
-        abandoned: the IDs of timelines to which another history has written.
-        complete_id: the ID of the timeline whose tip could be restored when the last run ended.
+        begun: a new folder until it is written to. A failed upload may still arrive, so a retry must use the same one.
+        left_id: the folder that it last left for a new one.
+        abandoned: the IDs of folders to which another history has written.
+        complete_id: the ID of the folder whose tip could be restored when the last run ended.
         is_reviewed: a review has finished, and no later one was interrupted.
     """
 
     failures: int = 0
     gaps: int = 0
     ages: Ages = field(default_factory=Ages)
-    begun: Timeline | None = None
+    begun: FolderName | None = None
     left_id: str = ""
     abandoned: set[str] = field(default_factory=set)
     complete_id: str = ""
@@ -82,10 +82,10 @@ class Memory:
 
 
 class Position(NamedTuple):
-    """The timeline that is being written, and the newest point in it."""
+    """The folder that is being written, and the newest point in it."""
 
     folder: Destination
-    timeline_id: str
+    folder_id: str
     tip: Point
 
 
@@ -99,12 +99,12 @@ class Heads:
     def write(self, position: Position, beat: int) -> None:
         with self._lock:
             self._last = position
-            write_head(position.folder, ArchiveFile(FileKind.HEAD, beat, position.tip, position.timeline_id))
+            write_head(position.folder, ArchiveFile(FileKind.HEAD, beat, position.tip, position.folder_id))
 
     def repeat(self, beat: int) -> None:
         with self._lock:
             if last := self._last:
-                write_head(last.folder, ArchiveFile(FileKind.HEAD, beat, last.tip, last.timeline_id))
+                write_head(last.folder, ArchiveFile(FileKind.HEAD, beat, last.tip, last.folder_id))
 
     def leave(self) -> None:
         """Like `end`, but waits for a heartbeat in flight, which the store would take for that of another owner."""
@@ -125,7 +125,7 @@ class Run:
         retention_s: that of its folder, as of the last listing.
         head_at: the monotonic time at which the last head was begun.
         has_folder: set once `ownership` has the ID of the folder.
-        position: None until a timeline is known to belong to this cluster's history.
+        position: None until a folder is known to belong to this cluster's history.
         oldest, newest: the ends of what can be restored.
         current_at: the monotonic time when `newest` last advanced, or the run began.
         is_complete: the tip can be restored, as far as is known.

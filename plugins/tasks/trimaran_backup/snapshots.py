@@ -22,7 +22,7 @@ _WRITE_BYTES: Final = 1024 * 1024
 
 
 async def save_snapshot(run: Run, position: Position, key: Key | None) -> None:
-    """Stream a snapshot of the store into the timeline's folder. Raises ArchiveError, ApiError."""
+    """Stream a snapshot of the store into its folder. Raises ArchiveError, ApiError."""
     stream = await run.client.backend.stream(SNAPSHOT_PATH, request(Query(position.tip)))
     try:
         data, remaining = await _receive(stream.receive)
@@ -30,7 +30,7 @@ async def save_snapshot(run: Run, position: Position, key: Key | None) -> None:
         if report.link is Link.DIVERGES:
             raise ArchiveError(f"the cluster no longer continues the folder {position.folder}")
         end = report.reached
-        file = ArchiveFile(FileKind.SNAPSHOT, end.index, end, position.timeline_id, "" if key is None else key.id)
+        file = ArchiveFile(FileKind.SNAPSHOT, end.index, end, position.folder_id, "" if key is None else key.id)
         writer = FileWriter(position.folder, file, key)
         try:
             await run.in_thread(partial(writer.write, data[REPORT_BYTES:]))

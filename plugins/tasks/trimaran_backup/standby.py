@@ -20,7 +20,7 @@ from trimaran.hooks.log import Logger
 from trimaran.hooks.storage import StorageError
 from trimaran.node import ConfigError, WriteGate
 from trimaran_backup.errors import ArchiveError
-from trimaran_backup.latest import History
+from trimaran_backup.latest import FolderInfo
 from trimaran_backup.launcher import Launcher
 from trimaran_backup.ownership import Ownership, Verdict
 from trimaran_backup.tenure import State
@@ -42,10 +42,13 @@ def standby_reason(owner: object) -> str:
 
 
 class Standby:
-    """`restore_beside` blocks, and prepares the swap (trimaran_support.swapping). `decided` is set after the first look."""
+    """Waits for the archive's owner, and takes over.
+
+    `restore_beside` blocks, and prepares the swap (trimaran_support.swapping). `decided` is set after the first look.
+    """
 
     def __init__(
-        self, ownership: Ownership, launcher: Launcher, restore_beside: Callable[[History], None], log: Logger
+        self, ownership: Ownership, launcher: Launcher, restore_beside: Callable[[FolderInfo], None], log: Logger
     ) -> None:
         assert ownership.gate is not None
         self._ownership, self._launcher, self._restore_beside, self._log = ownership, launcher, restore_beside, log
@@ -102,21 +105,21 @@ class Standby:
             )
 
     async def _catch_up(self) -> None:
-        ownership, launcher, history = self._ownership, self._launcher, self._ownership.newer
-        assert history is not None
+        ownership, launcher, latest = self._ownership, self._launcher, self._ownership.newer
+        assert latest is not None
         source = ownership.tenure.source
-        is_continued = source is None or history.contains(source.timeline_id, source.revision)
+        is_continued = source is None or latest.contains(source.folder_id, source.revision)
         if launcher.restart is None or ownership.tenure.state is not State.STANDBY or not is_continued:
             await self._give_up(
-                f"{history.folder} has {'newer' if is_continued else 'other'} data than this store has restored"
+                f"{latest.folder} has {'newer' if is_continued else 'other'} data than this store has restored"
             )
             return
-        self._gate.pause(f"this store is a standby, and is loading the last writes from {history.folder}")
+        self._gate.pause(f"this store is a standby, and is loading the last writes from {latest.folder}")
         if launcher.swaps:
-            await _in_thread(partial(self._restore_beside, history))
+            await _in_thread(partial(self._restore_beside, latest))
         else:
             await _in_thread(partial(ownership.update, silent=ownership.pulse))
-        self._log.info("backup_has_newer_data", folder=str(history.folder), revision=history.tip.revision)
+        self._log.info("backup_has_newer_data", folder=str(latest.folder), revision=latest.tip.revision)
         launcher.restart()
 
     async def _give_up(self, reason: str) -> None:

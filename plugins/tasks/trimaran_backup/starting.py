@@ -29,7 +29,7 @@ from trimaran_backup.claims import Root
 from trimaran_backup.destination import Destination, listing
 from trimaran_backup.errors import ArchiveError
 from trimaran_backup.guard import after_swap, without_restore
-from trimaran_backup.latest import History, latest_history, starting_owner
+from trimaran_backup.latest import FolderInfo, latest_folder, starting_owner
 from trimaran_backup.launcher import Launcher
 from trimaran_backup.options import BackupOptions
 from trimaran_backup.ownership import DISPLACED, Ownership
@@ -56,7 +56,7 @@ class Directory(NamedTuple):
 
 
 class Start:
-    """Call `prepare`, open a node with the configuration that it returns, and use that inside `serving`."""
+    """One start of a member. Call `prepare`, open a node with its result, and use the node inside `serving`."""
 
     def __init__(self, config: NodeConfig, plugins: Plugins, log: Logger, launcher: Launcher, facts: Directory) -> None:
         self._config, self._plugins, self._log, self._launcher, self._facts = config, plugins, log, launcher, facts
@@ -74,7 +74,10 @@ class Start:
                 await trio.to_thread.run_sync(self._require_no_archive, abandon_on_cancel=True)
 
     async def prepare(self) -> NodeConfig:
-        """Raises a StartupError. If this is cancelled, a restore continues on its thread, and keeps the directory locked."""
+        """Restore the backup if necessary, and return the node's configuration.
+
+        Raises a StartupError. If this is cancelled, a restore continues on its thread, and keeps the directory locked.
+        """
         config, url = self._config, self._options.url
         await self.check()
         try:
@@ -105,7 +108,7 @@ class Start:
 
     @asynccontextmanager
     async def serving(self, node: Node) -> AsyncIterator[None]:
-        """The block begins once the store has claimed the archive, or is known to be a standby."""
+        """Run the standby, if any. The block begins once the store has claimed the archive, or is known to wait."""
         if self._gate is None or self._gate.is_open or self._gate.is_refusing:
             yield
             return
@@ -194,15 +197,15 @@ class Start:
         name = (
             "standby"
             if tenure.state is State.STANDBY
-            else f"{time.strftime('%Y%m%dT%H%M%SZ', time.gmtime())}-{tenure.timeline_id}"
+            else f"{time.strftime('%Y%m%dT%H%M%SZ', time.gmtime())}-{tenure.folder_id}"
         )
         try:
             with open_data_dir(data_dir, tighten=False):
-                if (history := latest_history(self._destination, ownership.look(), problems.append)) is None:
+                if (latest := latest_folder(self._destination, ownership.look(), problems.append)) is None:
                     return ownership.update(state=State.CANDIDATE, source=None, claim=0)  # the archive has been removed
                 with beside(data_dir, name) as (made, wal_dir):
                     new = replace(self._config, data_dir=made, wal_dir=wal_dir)
-                    found = _restore_history(history, new, self._plugins, self._key_file, silent=tenure.silent)
+                    found = _restore_folder(latest, new, self._plugins, self._key_file, silent=tenure.silent)
             self._report(found._replace(problems=problems + found.problems))
             after_swap(self._config, self._log)
         except (ArchiveError, RestoreError, OSError) as error:
@@ -210,15 +213,15 @@ class Start:
         self._ownership = self._own(read_tenure(data_dir))
         return None
 
-    def _restore_for_swap(self, history: History) -> None:
-        """The cluster keeps its ID, so that the watches of its clients continue."""
+    def _restore_for_swap(self, latest: FolderInfo) -> None:
+        """Restore beside the running store. The cluster keeps its ID, so that the watches of its clients continue."""
         identity = read_identity(self._config.data_dir) if self._ownership.tenure.source else None
         try:
             with beside(self._config.data_dir, "") as (made, wal_dir):
                 new, silent = replace(self._config, data_dir=made, wal_dir=wal_dir), self._ownership.pulse
                 cluster_id = identity.cluster if identity else 0
                 self._report(
-                    _restore_history(history, new, self._plugins, self._key_file, silent, cluster_id, State.STANDBY)
+                    _restore_folder(latest, new, self._plugins, self._key_file, silent, cluster_id, State.STANDBY)
                 )
         except (RestoreError, OSError) as error:
             raise StorageError(f"cannot restore the backup into {self._config.data_dir}: {error}") from error
@@ -262,7 +265,7 @@ def _require_alone(config: NodeConfig, plugins: Plugins) -> None:
 def restore_if_needed(
     url: str, config: NodeConfig, plugins: Plugins, key_file: Path | None, *, may_wait: bool = False
 ) -> RestoredPoint | None:
-    """None if the directory has a store, or there is no backup. Blocks. Raises a StartupError.
+    """Restore into an empty directory; None if it has a store, or there is no backup. Blocks. Raises a StartupError.
 
     The store `may_wait` if it starts as a standby.
     """
@@ -276,16 +279,16 @@ def restore_if_needed(
             destination: Destination = open_destination(url)
             root = Root(listing(destination))
             skipped = starting_owner(destination, root) if may_wait else ""
-            if (history := latest_history(destination, root, problems.append, skipped)) is None:
+            if (latest := latest_folder(destination, root, problems.append, skipped)) is None:
                 return None
-            found = _restore_history(history, replace(config, data_dir=made), plugins, key_file)
+            found = _restore_folder(latest, replace(config, data_dir=made), plugins, key_file)
             return found._replace(problems=[*problems, *found.problems])
     except (ArchiveError, RestoreError, OSError) as error:
         raise StorageError(f"cannot restore the backup into {config.data_dir}: {error}") from error
 
 
-def _restore_history(
-    history: History,
+def _restore_folder(
+    latest: FolderInfo,
     config: NodeConfig,
     plugins: Plugins,
     key_file: Path | None,
@@ -293,13 +296,13 @@ def _restore_history(
     cluster_id: int = 0,
     state: State = State.CANDIDATE,
 ) -> RestoredPoint:
-    # With the ID of an earlier restore of the same state, an older release might continue a history that is not the newest.
+    # With the ID of an earlier restore of the same state, an older release might continue a folder that is not the newest.
     config = replace(config, initial_cluster_token=secrets.token_hex(16))
     keys = None if key_file is None else Keyring(key_file)
-    url = str(history.folder)
+    url = str(latest.folder)
     found = restore_archive(url, Target(), config, keys, plugins=plugins, refuses_cluster=True, cluster_id=cluster_id)
     revision = found.restored.revision
-    note = history.restore_note(found.restored.cluster_id, revision)
-    source = Source(history.timeline_id, history.tip.index, revision, note=note)
+    note = latest.restore_note(found.restored.cluster_id, revision)
+    source = Source(latest.folder_id, latest.tip.index, revision, note=note)
     write_tenure(config.data_dir, Tenure(secrets.token_hex(4), state, source, silent=silent))
     return found

@@ -18,7 +18,7 @@ import trio
 from trimaran_backup.about import read_about
 from trimaran_backup.catalog import Catalog
 from trimaran_backup.expiry import is_intact, old_dates
-from trimaran_backup.names import ABOUT, AGES, HEAD, FileKind, Timeline
+from trimaran_backup.names import ABOUT, AGES, HEAD, FileKind, FolderName
 from trimaran_backup.origins import contained_revisions
 from trimaran_backup.run import Position, Run
 
@@ -27,14 +27,14 @@ class _Cutoff(NamedTuple):
     """A folder has expired if it ended by `second`. The `recent` ones stay, even if their clock was behind."""
 
     second: float
-    recent: frozenset[Timeline] = frozenset()
+    recent: frozenset[FolderName] = frozenset()
 
 
 async def delete_superseded(run: Run, position: Position, catalog: Catalog) -> None:
     """Delete expired, superseded folders. `catalog` must be complete. Raises ArchiveError, StorageError, ApiError."""
     root = await run.in_thread(run.ownership.look)
-    folders, records, own = list(root.folders.values()), root.restores, root.folders.get(position.timeline_id)
-    claim = root.claim_of(position.timeline_id)
+    folders, records, own = list(root.folders.values()), root.restores, root.folders.get(position.folder_id)
+    claim = root.claim_of(position.folder_id)
     if not (records and own) or root.is_aside(own.id) or (claim and claim.number < root.last_number):
         return
     contained = contained_revisions(folders, records, own, catalog.snapshots[-1].end.revision)
@@ -43,21 +43,21 @@ async def delete_superseded(run: Run, position: Position, catalog: Catalog) -> N
     }
     cutoff = await _cutoff(run, position, catalog, earlier, run.retention_s)
     origins = {each: records[each.cluster_id].origin for each in contained if each.cluster_id in records}
-    if any(each > own and at.timeline_id != own.id and at != origins.get(own) for each, at in origins.items()):
+    if any(each > own and at.folder_id != own.id and at != origins.get(own) for each, at in origins.items()):
         # Only the earlier folders show a restore that this later copy of an ancestor is outdated.
         contained = {each: revision for each, revision in contained.items() if each > own}
     remaining, is_verified = Counter(each.cluster_id for each in folders), False
-    for timeline, revision in contained.items():  # oldest first, because only a later folder links to an earlier one
-        record = records.get(timeline.cluster_id)
-        if timeline == own or timeline in cutoff.recent or (record.second if record else 0) > cutoff.second:
+    for folder_name, revision in contained.items():  # oldest first, because only a later folder links to an earlier one
+        record = records.get(folder_name.cluster_id)
+        if folder_name == own or folder_name in cutoff.recent or (record.second if record else 0) > cutoff.second:
             continue
-        old = await run.in_thread(partial(Catalog.read, run.destination.folder(str(timeline))))
+        old = await run.in_thread(partial(Catalog.read, run.destination.folder(str(folder_name))))
         if not _has_expired(old, revision, cutoff.second):
             continue
         about = await run.in_thread(partial(read_about, old.folder))
         if about and about.retention_s > run.retention_s:
             longer = await _cutoff(run, position, catalog, earlier, about.retention_s)
-            if timeline in longer.recent or not _has_expired(old, revision, longer.second):
+            if folder_name in longer.recent or not _has_expired(old, revision, longer.second):
                 break  # the later folders link to it
         is_verified = is_verified or await is_intact(run, catalog, catalog.snapshots[-1])
         if not is_verified:
@@ -65,26 +65,26 @@ async def delete_superseded(run: Run, position: Position, catalog: Catalog) -> N
             return
         if not await _empty(run, old):
             return
-        await run.in_thread(partial(run.destination.delete, str(timeline)))
-        for note in root.notes_of(timeline.id):
+        await run.in_thread(partial(run.destination.delete, str(folder_name)))
+        for note in root.notes_of(folder_name.id):
             await run.in_thread(partial(run.destination.delete, note))
         run.log.info("backup_expired", files=len(old.files), folder=str(old.folder))
-        remaining[timeline.cluster_id] -= 1
-        if record and not remaining[timeline.cluster_id]:
+        remaining[folder_name.cluster_id] -= 1
+        if record and not remaining[folder_name.cluster_id]:
             await run.in_thread(partial(run.destination.delete, str(records.pop(record.cluster_id))))
     # Without a folder, a restored store has not started yet. Its record matters for as long as its origin is here.
     present = {each.id for each in folders}
     for record in records.values():
         if (
             not remaining[record.cluster_id]
-            and record.origin.timeline_id not in present
+            and record.origin.folder_id not in present
             and record.second <= cutoff.second
         ):
             await run.in_thread(partial(run.destination.delete, str(record)))
 
 
 async def _cutoff(
-    run: Run, position: Position, catalog: Catalog, earlier: Mapping[Timeline, int], retention_s: float
+    run: Run, position: Position, catalog: Catalog, earlier: Mapping[FolderName, int], retention_s: float
 ) -> _Cutoff:
     """Find where the retention begins, by the rules of expiry.py.
 

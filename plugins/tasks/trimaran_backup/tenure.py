@@ -11,6 +11,7 @@ from trimaran.disk.fsync import replace_file
 from trimaran.hooks.storage import StorageError
 
 FILE: Final = "trimaran.archive"
+_FOLDER_KEY: Final = "timeline_id"
 
 
 class State(StrEnum):
@@ -27,7 +28,7 @@ class Source(NamedTuple):
     `note` is the name of an automatic restore's record (origins.py), which is written when the store begins its folder.
     """
 
-    timeline_id: str
+    folder_id: str
     index: int  # type: ignore[assignment]  # Raft's term for it
     revision: int
     is_rewind: bool = False
@@ -35,14 +36,14 @@ class Source(NamedTuple):
 
 
 class Tenure(NamedTuple):
-    """`timeline_id` is that of its folder, even before that exists.
+    """A store's place in its archive. It has a `folder_id` even before that folder exists.
 
     `claim` and `is_closed` are saved before the archive gets their notes, so later notes are those of a copy.
     `silent` is the owner's last heartbeat, if a standby has already waited for the next one in vain.
     A standby that `has_given_up` refuses writes for as long as any of its clients remains.
     """
 
-    timeline_id: str
+    folder_id: str
     state: State = State.CANDIDATE
     source: Source | None = None
     claim: int = 0
@@ -52,9 +53,10 @@ class Tenure(NamedTuple):
 
 
 def read_tenure(data_dir: Path) -> Tenure | None:
-    """None if there is none. Raises StorageError."""
+    """Read the file; None if there is none. Raises StorageError."""
     try:
         found = json.loads((data_dir / FILE).read_bytes())
+        found["folder_id"] = found[_FOLDER_KEY]
         source = found["source"] and Source(*found["source"])
         return Tenure(*(found[name] for name in Tenure._fields))._replace(state=State(found["state"]), source=source)
     except (FileNotFoundError, NotADirectoryError):
@@ -66,8 +68,10 @@ def read_tenure(data_dir: Path) -> Tenure | None:
 
 
 def write_tenure(data_dir: Path, tenure: Tenure) -> None:
-    """Raises StorageError."""
+    """Replace the file durably. Raises StorageError."""
+    fields = tenure._asdict()
+    fields[_FOLDER_KEY] = fields.pop("folder_id")
     try:
-        replace_file(data_dir / FILE, json.dumps(tenure._asdict()).encode(), like=data_dir / "format")
+        replace_file(data_dir / FILE, json.dumps(fields).encode(), like=data_dir / "format")
     except OSError as error:
         raise StorageError(f"cannot write {data_dir / FILE}: {error}") from error

@@ -58,7 +58,7 @@ def new_incarnation(random: MemberRandomness) -> int:
 
 
 def read_identity(data_dir: Path) -> Identity | None:
-    """None if no member has been started or restored in the directory. Raises StorageCorruptError."""
+    """Read the member's IDs; None if none has been started or restored there. Raises StorageCorruptError."""
     return _read(data_dir)[0]
 
 

@@ -138,7 +138,7 @@ class SpaceKeeper:
             )
 
     def counted_bytes(self) -> int:
-        """A compaction keeps the tombstones of its own revision. They must not block the write that makes them removable."""
+        """The used space, without tombstones that only a further write can make removable."""
         member = self._member
         return member.used_bytes - (self._pinned_bytes if self._pinned_revision == member.store.revision else 0)
 
@@ -168,7 +168,7 @@ class SpaceKeeper:
             resume(None)
 
     def _step(self) -> Steps:
-        """Returns whether another step may apply. Raises ApiError."""
+        """Take one step, and return whether another may apply. Raises ApiError."""
         member = self._member
         finished_revision = member.store.finished_compact_revision
         if (error := (yield self._work.measure)) is not None:
@@ -198,7 +198,7 @@ class SpaceKeeper:
 
     @property
     def _has_space(self) -> bool:
-        """For the held write, if there is one."""
+        """Whether the held write fits; without one, whether the alarm may be cleared."""
         member = self._member
         if write_bytes := member.proposals.held_bytes:
             return not 0 < member.config.quota_bytes <= self.counted_bytes() + write_bytes
@@ -206,7 +206,7 @@ class SpaceKeeper:
 
     @property
     def _alarms_to_clear(self) -> list[int]:
-        """Their owners. Another member's store may be larger, so its alarm is left to it."""
+        """The members whose alarms it clears. Another member's store may be larger, so its alarm is left to it."""
         member = self._member
         if not (member.machine.alarms.no_space and space_alarm.is_automatic(member) and self._has_space):
             return []
@@ -215,7 +215,7 @@ class SpaceKeeper:
 
     @property
     def _is_defragmentation_due(self) -> bool:
-        """Removing records frees only the pages that become nearly empty."""
+        """Whether a full store has dropped much. Removing records frees only the pages that become nearly empty."""
         member = self._member
         is_full = bool(member.machine.alarms.no_space or member.proposals.held_bytes) and not self._has_space
         dropped = member.metrics.compacted_records - self._packed_at

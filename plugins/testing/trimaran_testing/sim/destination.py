@@ -141,5 +141,5 @@ class SimulatedEnvironment(Environment):
     def new_beat(self) -> int:
         return self._host.random.getrandbits(32)
 
-    def new_timeline_id(self) -> str:
+    def new_folder_id(self) -> str:
         return self._host.random.randbytes(4).hex()

@@ -1,6 +1,6 @@
 """Random deployments of a store with `backup_restore`, second by second, against an archive in memory.
 
-The claims, the choice of a history and the expiry of folders are the real code. A store is only the list of its writes.
+The claims, the choice of a folder and the expiry of folders are the real code. A store is only the list of its writes.
 """
 
 import io
@@ -20,8 +20,8 @@ from trimaran_backup.claims import Root
 from trimaran_backup.destination import listing
 from trimaran_backup.errors import ArchiveError, UnusableError
 from trimaran_backup.files import write_head, write_note
-from trimaran_backup.latest import latest_history
-from trimaran_backup.names import AGES, ArchiveFile, FileKind, Timeline
+from trimaran_backup.latest import latest_folder
+from trimaran_backup.names import AGES, ArchiveFile, FileKind, FolderName
 from trimaran_backup.ownership import HEARTBEAT_S, Ownership, Verdict
 from trimaran_backup.run import Position
 from trimaran_backup.superseded import delete_superseded
@@ -110,14 +110,12 @@ class Container:
 
     def _restored(self, silent=""):
         world = self.world
-        history = latest_history(self.archive, Root(listing(self.archive)), world.warnings.append)
+        latest = latest_folder(self.archive, Root(listing(self.archive)), world.warnings.append)
         tenure, cluster_id = Tenure(world.random.randbytes(4).hex(), State.STANDBY, silent=silent), next(world.numbers)
-        if history is None:
+        if latest is None:
             return Disk(tenure, cluster_id, [])
-        tip, writes = history.tip, world.archived[history.timeline_id]
-        source = Source(
-            history.timeline_id, tip.index, tip.revision, note=history.restore_note(cluster_id, tip.revision)
-        )
+        tip, writes = latest.tip, world.archived[latest.folder_id]
+        source = Source(latest.folder_id, tip.index, tip.revision, note=latest.restore_note(cluster_id, tip.revision))
         return Disk(tenure._replace(source=source), cluster_id, writes[: tip.revision - 1])
 
     def _own(self):
@@ -128,7 +126,7 @@ class Container:
             gate.pause("standby")
 
     def _log(self, event, **values):
-        self.world.warnings.append(f"{event} {self.disk.tenure.timeline_id} {values}")
+        self.world.warnings.append(f"{event} {self.disk.tenure.folder_id} {values}")
 
     @property
     def accepts_writes(self):
@@ -172,15 +170,17 @@ class Container:
             ownership.close(folder)
 
     def _upload(self):
-        world, disk, own = self.world, self.disk, self.disk.tenure.timeline_id
+        world, disk, own = self.world, self.disk, self.disk.tenure.folder_id
         root = self.ownership.look()
         if (archived := world.archived.get(own, [])) != disk.writes[: len(archived)]:  # a copy has written there
             self.ownership.step_down()
             self.ownership.leave_folder(root, own := world.random.randbytes(4).hex())
-        if (timeline := root.folders.get(own)) is None:
+        if (folder_name := root.folders.get(own)) is None:
             self.ownership.settle(world.now)
-            timeline = Timeline(max([0, *(each.number for each in root.folders.values())]) + 1, disk.cluster_id, own)
-        folder, revision = self.archive.folder(str(timeline)), len(disk.writes) + 1
+            folder_name = FolderName(
+                max([0, *(each.number for each in root.folders.values())]) + 1, disk.cluster_id, own
+            )
+        folder, revision = self.archive.folder(str(folder_name)), len(disk.writes) + 1
         tip = Point(revision, revision, world.now, 0)
         if len(world.archived.get(own, [])) != len(disk.writes) or own not in root.folders:
             self._before_request()
@@ -207,10 +207,10 @@ class Container:
             world.next_restore(),
             ownership.look().folders,
         )
-        trio.run(delete_superseded, run, Position(catalog.folder, self.disk.tenure.timeline_id, catalog.tip), catalog)
+        trio.run(delete_superseded, run, Position(catalog.folder, self.disk.tenure.folder_id, catalog.tip), catalog)
         assert world.next_restore() == before, "the expiry has changed what the next start restores"
-        for timeline_id in folders.keys() - ownership.look().folders.keys():
-            assert set(world.archived.pop(timeline_id)) <= set(self.disk.writes), "the expiry has lost a write"
+        for folder_id in folders.keys() - ownership.look().folders.keys():
+            assert set(world.archived.pop(folder_id)) <= set(self.disk.writes), "the expiry has lost a write"
             world.expired += 1
 
 
@@ -226,10 +226,10 @@ class World:
     def next_restore(self):
         archive = Folder(self.files)
         try:
-            history = latest_history(archive, Root(listing(archive)), lambda _: None)
+            latest = latest_folder(archive, Root(listing(archive)), lambda _: None)
         except ArchiveError as error:
             return str(error)
-        return self.archived[history.timeline_id] if history else []
+        return self.archived[latest.folder_id] if latest else []
 
     def run(self, seconds=300):
         for _ in range(seconds):
@@ -267,8 +267,8 @@ class World:
 
     def _check_end(self):
         archive = Folder(self.files)
-        history = latest_history(archive, Root(listing(archive)), self.warnings.append)
-        restored = set(self.archived[history.timeline_id] if history else [])
+        latest = latest_folder(archive, Root(listing(archive)), self.warnings.append)
+        restored = set(self.archived[latest.folder_id] if latest else [])
         if not set(self._events) & set(FAULTS):
             assert self.acknowledged <= restored, "an acknowledged write is lost"
         reported = {write for name, writes in self.archived.items() for write in writes if name in str(self.warnings)}

@@ -15,7 +15,7 @@ from trimaran_backup.catalog import only_catalog
 from trimaran_backup.directory import Directory
 from trimaran_backup.files import LINK_BYTES, write_file, write_head
 from trimaran_backup.inspection import Inspector, no_progress
-from trimaran_backup.names import ArchiveFile, FileKind, Timeline
+from trimaran_backup.names import ArchiveFile, FileKind, FolderName
 from trimaran_backup.replay import rebuilt
 from trimaran_memory.state import MemoryState
 from trimaran_support.journal import Point, encode_entries, fingerprint
@@ -53,9 +53,9 @@ def replayed(path, target, keys=None):
 class Made:
     """`by_revision` has the last state at each revision, `by_second` that before each second, `by_index` every one."""
 
-    def __init__(self, path, *, timeline_id="0000000a", key=None, request_id=1):
-        self.timeline_id, self.key, self.request_id = timeline_id, key, request_id
-        name = str(Timeline(1, 0xC1, timeline_id))
+    def __init__(self, path, *, folder_id="0000000a", key=None, request_id=1):
+        self.folder_id, self.key, self.request_id = folder_id, key, request_id
+        name = str(FolderName(1, 0xC1, folder_id))
         self.path, self.folder = path / name, Directory(path).folder(name)
         self.folder.make()
         self.state = MemoryState()
@@ -105,7 +105,7 @@ class Made:
             self.machine.times.last,
         )
         key_id = self.key.id if self.key and kind is not FileKind.HEAD else ""
-        return ArchiveFile(kind, first_index, end, self.timeline_id, key_id)
+        return ArchiveFile(kind, first_index, end, self.folder_id, key_id)
 
     def _write(self, file, body):
         write_file(self.folder, file, body, self.key)

@@ -430,9 +430,9 @@ def test_failed_look_does_not_displace_a_store_whose_owner_is_dead(contender, mo
 
 def test_store_that_leaves_its_folder_does_not_hear_itself(contender, tmp_path):
     assert contender.contend(1) is ownership.Verdict.CLAIMED
-    own = contender.tenure.timeline_id
+    own = contender.tenure.folder_id
     [old] = tmp_path.glob("backup/001-*")
-    shutil.copytree(old, old.with_name(f"002{old.name[3:]}".replace(read_tenure(tmp_path / "old").timeline_id, own)))
+    shutil.copytree(old, old.with_name(f"002{old.name[3:]}".replace(read_tenure(tmp_path / "old").folder_id, own)))
     contender.leave_folder(contender.look(), "01234567")
     contender.settle(2)
     contender.settle(3)
@@ -450,7 +450,7 @@ def test_store_that_leaves_its_folder_ends_its_heartbeat_there(tmp_path, monkeyp
     monkeypatch.setattr("trimaran_backup.changes.settle", beat_between_two_looks)
     with node("data") as store:
         archived("backup")
-        runs[0].memory.abandoned.add(read_tenure(tmp_path / "data").timeline_id)
+        runs[0].memory.abandoned.add(read_tenure(tmp_path / "data").folder_id)
         store.increment("runs")
         until(lambda: list(tmp_path.glob("backup/002-*")))
         assert store.increment("runs") == 2
@@ -467,10 +467,10 @@ def test_store_does_not_return_to_the_folder_that_it_has_left(tmp_path, monkeypa
     monkeypatch.setattr("trimaran_backup.changes.settle", fail_after_leaving)
     with node("data", backup_interval="1s") as store:
         archived("backup")
-        runs[0].memory.abandoned.add(read_tenure(tmp_path / "data").timeline_id)
+        runs[0].memory.abandoned.add(read_tenure(tmp_path / "data").folder_id)
         store.increment("runs")
         [folder] = until(lambda: list(tmp_path.glob("backup/002-*")))
-        assert read_tenure(tmp_path / "data").timeline_id in folder.name
+        assert read_tenure(tmp_path / "data").folder_id in folder.name
 
 
 def test_start_without_backup_restore_forgets_that_a_standby_gave_up(tmp_path, monkeypatch):

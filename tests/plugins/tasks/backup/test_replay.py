@@ -281,7 +281,7 @@ def test_files_of_other_programs_are_ignored(tmp_path):
 
 
 def test_two_histories_must_be_chosen_between_and_cannot_be_mixed(tmp_path):
-    ours, theirs = Made(tmp_path), Made(tmp_path, timeline_id="0000000b")
+    ours, theirs = Made(tmp_path), Made(tmp_path, folder_id="0000000b")
     ours.rounds(1)
     foreign = theirs.rounds(2)[1]
     with pytest.raises(ArchiveError, match=f"several folders.*\n  {ours.path}/: revisions 1 to 2.*\n  {theirs.path}/"):
