@@ -65,7 +65,7 @@ def option_fields(options_type: type | None) -> Mapping[str, OptionField]:
 
 
 def _resolved(options_type: Any, field: dataclasses.Field[Any]) -> Any:
-    """Resolve one field's type. `get_type_hints` of the class fails on an import that is only for type checkers."""
+    """Resolve one field's type. `get_type_hints` on the whole class fails if any type is a TYPE_CHECKING import."""
     owner = next(
         each for each in options_type.__mro__[::-1] if field in vars(each).get("__dataclass_fields__", {}).values()
     )

@@ -117,7 +117,7 @@ def _fitting(subject: _Subject, hint: Any, value: Any) -> Any:
     words = " or ".join([_NAMES[kind] for kind in kinds] + [repr(each) for each in exact])
     if str in kinds and isinstance(value, Mapping) and not reference_in(value):
         words += f", or have the single key {FROM_FILE} or {FROM_ENV}"
-    # A wrong value for a text may be a password.
+    # Hide the rejected value of a string option, because it may be a password.
     raise subject._replace(is_secret=subject.is_secret or str in kinds).error(value, words)
 
 

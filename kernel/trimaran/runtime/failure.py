@@ -98,7 +98,7 @@ class Failures:
             self.log.error("data_lost", reason=reason, next_step=REPLACE_ADVICE)
 
     def log_lost(self, reason: str) -> None:
-        """Stop, and change the incarnation so later starts are refused too: an old copy still has the right one."""
+        """Stop, and change the incarnation so that restarts are refused too: outdated data still has a valid one."""
         member, data_dir, failed = self.member, self.data_dir, self.failed
         self.data_lost(reason)
         if data_dir is None or failed:

@@ -77,7 +77,7 @@ _MakeTasks = Callable[["Node", StoreWork], Tasks]
 
 
 class Node(Failures):
-    """A running member, from `open_node`; confined to that trio thread. interface.py has its public part."""
+    """A running member, confined to the trio thread that called `open_node`. interface.py has its public part."""
 
     def __init__(
         self,

@@ -1,4 +1,4 @@
-"""What needs a working client to stop: background/worker.py, locks/spare_leases.py and the open blocks of `take`."""
+"""Tracks what must stop before its client closes: background/worker.py, locks/spare_leases.py and open `take` blocks."""
 
 from __future__ import annotations
 

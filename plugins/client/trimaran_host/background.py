@@ -177,7 +177,7 @@ class _Host:
             self._watcher.is_member = lambda: may_linger and not is_alone(node)
             gc.freeze()
             write_failure(self.lock, "")
-            with suppress(OSError):  # then all of them count
+            with suppress(OSError):  # on failure, no protection is waived
                 run.waive(terms, not_protecting(node, resolved.config))
             shared = sharing(node, run, self.lock, is_programs_own=True, on_departure=lambda: launcher.upload_now())
             async with shared as frontend:

@@ -55,5 +55,5 @@ class PluginFlag(click.Option):
             raise click.ClickException(str(error)) from error
         value = found[setting]
         ctx.params[name] = value if setting == name or not value else value[0]
-        if found["plugin_options"]:  # those after the file of a token plugin are among them
+        if found["plugin_options"]:  # now includes any inline options that followed a token plugin's file name
             ctx.params["plugin_options"] = found["plugin_options"]

@@ -24,7 +24,7 @@ def _turns_off(used: Any, overridden: Any) -> bool:
 
 
 def _drops_items(used: Collection[Any], overridden: Collection[Any]) -> bool:
-    """Whether `used` lacks an overridden item. A plugin's file is compared by path, because it was not loaded."""
+    """Whether `used` lacks an overridden item. An overridden plugin file is not loaded, so it is compared by path."""
     files = [each.source.location for each in used if isinstance(each, GivenName)]
     return any(item not in used and os.path.abspath(expand_home(str(item))) not in files for item in overridden)
 

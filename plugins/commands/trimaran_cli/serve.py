@@ -81,7 +81,7 @@ def serve(
 def checked_settings(
     ctx: click.Context, plugin_options: Mapping[str, Mapping[str, Any]], flags: Mapping[str, Any]
 ) -> tuple[NodeConfig, Discovery, OptionsReport]:
-    """Build and check the configuration, and report ignored etcd settings and variables. Raises click's errors."""
+    """Build and check the config. The report also lists ignored etcd settings and variables. Raises click's errors."""
     refuse_variables(ctx)
     try:
         config = node_config(plugin_options or {}, flags)

@@ -217,7 +217,7 @@ def _results(seeds: range, settings: RunSettings, jobs: int, digest: bool) -> It
 
 
 def _run_one(seed: int, settings: RunSettings, digest: bool) -> Result:
-    """Run one seed without garbage collection: a run leaves 2 MB of cycles, and searching them took 5 % of its time."""
+    """Run one seed, deferring garbage collection: a run leaves 2 MB of cycles, and finding them took 5 % of its time."""
     began = time.process_time()
     gc.freeze()
     gc.disable()

@@ -202,7 +202,7 @@ class EtcdFrontend:
     # ---- revoked certificates
 
     def auth_changed(self) -> None:
-        """Disconnect revoked certificates before changed permissions, perhaps meant for their successors, are used."""
+        """Disconnect clients with revoked certificates before they can use permissions meant for new certificates."""
         self._close_revoked()
 
     async def _watch_revocations(self, shared: FrontendState) -> None:

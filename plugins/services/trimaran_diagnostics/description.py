@@ -178,7 +178,7 @@ def _client_listeners(activity: Activity) -> Iterator[dict[str, Any]]:
 
 
 def _peer_listeners(activity: Activity) -> Iterator[dict[str, Any]]:
-    """Describe the peer listeners, except transports with keys, and plugins', which may authenticate in any way."""
+    """Describe the peer listeners. Omits transports with keys, and plugin transports, whose authentication is unknown."""
     tls = activity.config.peer_tls
     for url in activity.config.listen_peer_urls:
         parts = urlsplit(url)
@@ -208,7 +208,7 @@ def _certificate_files(activity: Activity) -> Iterator[tuple[str, str]]:
 
 
 def _certificate(flag: str, path: str) -> dict[str, Any]:
-    """Describe a file's validity by its first certificate to expire; by the last for CAs, as old ones may be kept."""
+    """A file's validity. A chain uses its earliest expiry; a CA bundle, which may keep old CAs, uses its latest."""
     from cryptography import x509
 
     try:

@@ -1,6 +1,6 @@
 """Replaces the store in a data directory by one that was made beside it. Everything here blocks, and raises OSError.
 
-The directory and its file `format` stay in place, because the clients of a shared store would take anything else for its end.
+The directory and its file `format` stay in place, or a shared store's clients would conclude that it was deleted.
 The directory's ID goes with the old store, and the new store brings its own.
 Invariants: the old store is untouched until the new one is complete. The next start finishes an interrupted swap.
 """

@@ -55,7 +55,7 @@ class Archiver:
         self._keys = Keyring(Path(self._options.key_file), given.log) if self._options.key_file else None
         store = {name.replace("-", "_"): value for name, value in given.wrappers.get("encrypted", {}).items()}
         self._store_key_file = Path(store["key_file"]).absolute() if "key_file" in store else None
-        # Without a data directory's tenure, it finds its folder by its log and its members.
+        # Default to an unsaved tenure (tenure.py). The task then finds its folder by the store's log and members.
         tenure = Tenure(self._environment.new_folder_id())
         self._ownership = ownership or Ownership(self._destination, tenure, lambda _: None, given.log)
         self._launcher = launcher or Launcher()
@@ -117,7 +117,7 @@ class Archiver:
                 await self._close(run, position)
         if (
             position and needs_review
-        ):  # a short-lived program never has time for one, and no other member makes up for it
+        ):  # review the archive now: a short-lived program never gets to it, and has no other member to do it
             left_s = max(0, round(ends_at - trio.current_time(), 1))
             with self._last_attempt(left_s, "backup_not_reviewed", "keep the store open until it has saved a snapshot"):
                 if await run.is_alone():

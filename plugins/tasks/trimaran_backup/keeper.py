@@ -1,6 +1,6 @@
 """The part of the task that keeps a store's claim: it writes the heartbeat, and looks for a newer claim.
 
-The two loops wait for no upload, because a standby takes a slow one for the owner's death otherwise.
+Neither loop waits for uploads: otherwise a slow upload would make a standby conclude that the owner is dead.
 """
 
 from __future__ import annotations

@@ -55,7 +55,7 @@ class _Owner(NamedTuple):
 
 
 def _heartbeat(folder: Destination) -> ArchiveFile | None:
-    with suppress(ForbiddenError):  # a member that runs as another user
+    with suppress(ForbiddenError):  # the folder's member may run as another user
         return read_head(folder)
     return None
 
@@ -253,7 +253,7 @@ class Ownership:
                 if not self._claim(root):
                     self._stay_aside(root)
             elif self.is_current and claim and claim.number == root.last_number <= tenure.claim:
-                return  # without the rules for older releases, which need further listings
+                return  # skip the rules for older releases, which need further listings
             elif claim or root.is_older_release(own):
                 if not self.is_behind(root):
                     self.reopen(root)

@@ -114,7 +114,7 @@ def _current_folder(url: str, warn: Callable[[str], None]) -> str:
 
 
 def _is_current(folder_url: str, folder_id: str) -> bool:
-    with suppress(ArchiveError):  # then a person has chosen
+    with suppress(ArchiveError):  # if the archive is unreadable, treat the folder as a manual choice
         archive = open_destination(folder_url.rstrip("/").rpartition("/")[0] + "/")
         latest = latest_folder(archive, Root(listing(archive)), lambda _: None)
         return latest is not None and latest.folder_id == folder_id

@@ -155,7 +155,7 @@ class Start:
         ownership, tenure, has_clients = self._ownership, self._ownership.tenure, self._config.has_earlier_clients
         is_standby = tenure.state is State.STANDBY
         if has_clients and self._launcher.swaps and (is_standby or (tenure.state is State.CANDIDATE and tenure.source)):
-            return False  # as a standby, it looks for itself
+            return False  # it starts as a standby, which checks the archive itself
         if tenure.has_given_up:
             ownership.update(has_given_up=False)
         is_behind = tenure.state is State.DISPLACED

@@ -46,7 +46,7 @@ def last_second(entries: Sequence[Entry]) -> int:
 
 
 def time_left_s(lease: Lease, machine: Machine, last_run: LastRun, now: Deadline) -> float:
-    """The time that a lease has left at a start; negative if overdue, infinite if it cannot be determined safely."""
+    """A lease's remaining time at startup; negative if overdue, infinite if it cannot be determined safely."""
     may_be_held = last_run.has_local_clients or (lease.may_be_lock and last_run.had_network)
     deadline = lease.deadline
     if deadline is None:

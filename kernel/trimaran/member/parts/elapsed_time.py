@@ -108,7 +108,7 @@ class ElapsedTime:
         self._save()
 
     def _woke(self, now: float) -> None:
-        """Shorten leases after a sleep, except those that etcd's clients may hold: their clocks stop during a sleep."""
+        """Shorten leases after a sleep, except those that etcd clients may hold, whose clocks stop while asleep."""
         for lease in self.timers.lessor.all():
             if lease.is_ttl:
                 if lease.ends_at > now:

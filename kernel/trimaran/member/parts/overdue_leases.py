@@ -28,7 +28,7 @@ _ROUND_LEASES: Final = 1_000
 
 
 class OverdueLeases:
-    """Expires a lone member's leases by the boot clock. `expired` gets the outcome of each entry that it proposes."""
+    """Expires a lone member's leases. All times use the boot clock. `expired` gets the outcome of each proposal."""
 
     def __init__(self, requests: LeaderRequests, next_turn: Wait, expired: Callable[[ApplyResult], None]) -> None:
         self._requests = requests
@@ -98,7 +98,7 @@ class OverdueLeases:
         self._overdue[lease.id] = lease
 
     def _is_overdue(self, lease_id: int, now: float) -> bool:
-        """Whether the lease is overdue. If so it joins the next round, so its request does not wait for a backlog."""
+        """Whether the lease is overdue. If it is, add it to the next round, so a request for its key skips the backlog."""
         lease = self._member.machine.lessor.get(lease_id)
         if lease is None or lease.ends_at > now or not (lease.is_ttl or lease_id in self._overdue):
             return False

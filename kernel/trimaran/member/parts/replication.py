@@ -58,7 +58,7 @@ class Replication(Protocol):
 
 
 class LocalLog:
-    """A member's own log. It keeps applied entries a while for lagging members. `size_bytes` is its size in memory."""
+    """A member's own log. Keeps recently applied entries for lagging members. `size_bytes` is its size in memory."""
 
     def __init__(self, order: Order, config: MemberConfig) -> None:
         consensus = order.consensus

@@ -120,7 +120,7 @@ class ServedCall:
 
     @property
     def address(self) -> str:
-        """The caller's address, for operators. Like `user`, it is read during apply: frontend bugs must not raise."""
+        """The caller's address, for operators. Read during apply, like `user`, so it must tolerate frontend bugs."""
         peer = getattr(self.outer, "peer", "")
         return str(getattr(peer, "label", peer))
 
@@ -457,7 +457,7 @@ class CallRecord:
         return None if expiring is None else grant_request(self.principal, expiring)
 
     def decided(self, plugin: str, reason: str, failure: Outcome | None = None) -> None:
-        """Record a plugin's decision. If the call fails now, its outcome is `failure`, even if the error changes."""
+        """Record a plugin's decision. If the call fails now, its outcome is `failure`, even if a service wraps the error."""
         self.plugin, self.reason, self._failure = plugin, reason, failure
 
     def failure(self, error: ApiError) -> Outcome:

@@ -291,7 +291,7 @@ def _check_timers(heartbeat_s: float, election_s: float) -> None:
 
 
 def _check_address(setting: str, url: str) -> None:
-    """Check that a URL for other members and clients has a valid host and port."""
+    """Check the host and port syntax of an advertised URL, which other members and clients must be able to reach."""
     try:
         parts = urlsplit(url)
         has_port = (parts.port or 0) >= 0  # or ValueError

@@ -31,7 +31,7 @@ _BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
 def _boot_id() -> int:
     try:
         name = _BOOT_ID.read_bytes()
-    except OSError:  # only Linux has the file, but it is enough to distinguish machines
+    except OSError:  # not Linux: use the host name, which is enough to distinguish machines
         name = socket.gethostname().encode(errors="replace")
     return 1 + crc32(name) % BOOT_ID_MAX
 

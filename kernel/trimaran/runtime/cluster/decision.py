@@ -82,7 +82,7 @@ class Incarnation(Enum):
 
 
 class Facts(NamedTuple):
-    """What decides how a member starts.
+    """The facts that determine how a member starts.
 
     `has_peers`: it knows another member. `log` counts once the state is read, and the last two once it is LOADED.
     """

@@ -15,7 +15,7 @@ from trimaran.state.membership import Membership, initial_members
 
 
 class Findings:
-    """What a start finds on disk; it sets `contents`, `machine` and `mark` as it goes. Methods raise StorageError."""
+    """What is found on disk. Startup fills in `contents`, `machine` and `mark`. Methods raise StorageError."""
 
     def __init__(self, resources: Resources, contents: LogContents) -> None:
         self._config, self._stores, self._path = resources.config, resources.stores, resources.config.data_dir
@@ -39,7 +39,7 @@ class Findings:
 
     @property
     def own(self) -> identity.Identity:
-        """This member's IDs; from the settings if an earlier release restored it without the file `member`."""
+        """This member's IDs; from the settings if an earlier release restored the directory without a `member` file."""
         if self._identity is not None:
             return self._identity
         config = self._config

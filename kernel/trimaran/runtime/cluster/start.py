@@ -314,7 +314,7 @@ def bootstrap(machine: Machine, state: StateStore, initial: Sequence[MemberInfo]
 
 
 def check_contents(contents: LogContents, machine: Machine) -> None:
-    """Check that the log continues from the applied index. A state ahead of its log was not written from it."""
+    """Check that the log has no gap after the applied index. A state ahead of its log came from another log."""
     last = contents.start_index + len(contents.entries)
     if machine.applied_index < contents.start_index or machine.applied_index > last:
         raise StorageForeignError(f"{mismatch(contents, machine)}. {LOG_ADVICE}")

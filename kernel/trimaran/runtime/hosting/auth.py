@@ -202,7 +202,7 @@ class AuthProviders:
 
 
 def _stamp(member: Member, name: str) -> str:
-    """Digest the cluster ID, which a restore changes, and the password hash, whose secret salt prevents guessing."""
+    """A digest of the cluster ID, which a restore changes, and the password hash, whose secret salt prevents guessing."""
     user = member.machine.auth.user(name)
     return sha256(b"%x %b" % (member.cluster_id, b"-" if user is None else user.password)).hexdigest()[:32]
 

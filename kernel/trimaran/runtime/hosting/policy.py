@@ -311,7 +311,7 @@ def _is_deferred(function: Any) -> bool:
 
 
 async def _cancel_after(scope: trio.CancelScope, timeout_s: float) -> None:
-    """Cancel `scope` after the timeout. Sleeps in steps, so a pause of the process costs the plugin only one."""
+    """Cancel `scope` after the timeout. Sleeps in steps, so a process pause costs the plugin only one step."""
     for _ in range(_TIMEOUT_STEPS):
         await trio.sleep(timeout_s / _TIMEOUT_STEPS)
     scope.cancel()

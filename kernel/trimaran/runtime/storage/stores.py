@@ -326,7 +326,7 @@ def open_stores(config: NodeConfig, plugins: Plugins, log: Logger | None = None,
 
 
 def value_cache_limit(config: NodeConfig, plugins: Plugins) -> int:
-    """The value cache's limit in bytes. By default there is none for a state in memory, which has all values anyway."""
+    """The value cache's limit in bytes. Unlimited by default for an in-memory state, which holds all values anyway."""
     if config.value_cache_bytes:
         return UNLIMITED if config.value_cache_bytes < 0 else config.value_cache_bytes
     return SYSTEM.get().memory_bytes() // _MEMORY_PARTS if plugins.storage(config.storage).on_disk else UNLIMITED

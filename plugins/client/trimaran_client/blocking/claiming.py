@@ -64,7 +64,7 @@ class EnteredClaim(EnteredBlock[C]):
     def _leave(self, body: Body) -> bool:
         block, began = self._block, monotonic()
         if self._here and body[0] is None and not self._call.has_started and block.cancel_watch():
-            try:  # briefly, because nothing would notice a loss meanwhile
+            try:  # release with a short timeout, because nothing watches for a lost claim meanwhile
                 backend = self._limited(self._here, GRACE_S)
                 if complete_here(block.exit_directly(backend)) and block.session and block.session._close_directly():
                     self._portal.withdraw(self._call)

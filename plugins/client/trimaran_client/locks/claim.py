@@ -223,7 +223,7 @@ class Claim:
             was_deleted = is_current and await until_deleted(self.session.client, kv, self.create_revision)
         except ApiError as error:
             return f"its key can no longer be watched ({error})"
-        # A restored key may be behind that of an earlier holder again.
+        # A restore counts as a loss even if the key survives: it may bring back an earlier holder's key.
         return "its key was deleted" if was_deleted else "the store was restored or replaced"
 
 

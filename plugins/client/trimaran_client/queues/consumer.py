@@ -69,7 +69,7 @@ class ConsumingWorker(BaseWorker):
         try:
             failure = (
                 Missed() if self._doer.is_paused else await self._call(job)
-            )  # the exit may have overtaken the take
+            )  # give the job back if the program began to exit during the take
         except BaseException as error:
             failure = error
             raise
@@ -79,7 +79,7 @@ class ConsumingWorker(BaseWorker):
             except ApiError as error:
                 LOG.warning("%s could not acknowledge a job, which may run again: %s", self._what, error)
                 if not isinstance(error, JobLost):
-                    raise  # for a pause, because the job is available again immediately
+                    raise  # make the worker pause, because the job is available again immediately
             finally:
                 self._running = None
 

@@ -88,7 +88,7 @@ class Delivery(ClaimBlock[Job]):
         #: A take that gets no job leaves its pause here for the next.
         self._pauses_s = pauses_s
         self._pause_s = 0.0
-        with suppress(IndexError):  # another thread could overtake a check
+        with suppress(IndexError):  # checking for an empty list first would race with other threads
             self._pause_s = self._pauses_s.pop()
         self._claims_max = _CLAIMS_MARGIN
         self._lifetime = Lifetime("delivery", "queue.take()")
@@ -154,7 +154,7 @@ class Delivery(ClaimBlock[Job]):
                     in_progress().work.pop(job, None)
 
     async def _take(self, deadline: float) -> Job:
-        if self.session and (job := await self._claim_one([])):  # a thread has begun
+        if self.session and (job := await self._claim_one([])):  # resume a claim begun by `enter_directly`
             return job
         while True:
             front = await self._front(self.client.backend)

@@ -81,7 +81,7 @@ class Job(Claim):
             with one_call(backend, f"acknowledging job {self.id}", spent_s), self.cancel_on_loss():
                 is_done = await retry_during_outage(backend, partial(self._send_ack, backend, ops))
         finally:
-            self._move_to(State.ACK_FAILED)  # unless it is done
+            self._move_to(State.ACK_FAILED)  # no effect if the ack succeeded
         if not is_done:
             self.lose("its lease has ended")
             self.check()
@@ -92,7 +92,7 @@ class Job(Claim):
         try:
             await self._send_ack(backend, ())
         finally:
-            self._move_to(State.HELD)  # unless it is done
+            self._move_to(State.HELD)  # no effect if the ack succeeded
 
     async def _send_ack(self, backend: Backend, ops: tuple[Op, ...]) -> bool:
         writes = Delete(self._place), Delete(self._attempts), Put(self.key, _DONE, keep_lease=True), *ops

@@ -1,4 +1,4 @@
-"""Tells endpoints of different clusters from a restore, by asking all of them for their cluster ID at the same time.
+"""Asks all endpoints for their cluster ID concurrently, to distinguish a mix of clusters from one restored cluster.
 
 A member without a leader does not count: after a restore, one of the old cluster may still be running, and it accepts no
 writes. Nor does an endpoint that fails to respond. But a known difference does not end because the client's own cluster is down.

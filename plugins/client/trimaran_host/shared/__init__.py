@@ -3,7 +3,7 @@
 One process, the *host*, runs the node: a background process, or `trimaran serve`. All others are clients on a Unix socket.
 
 earlier_releases.py  what differs in releases 0.5 and 0.6
-terms.py             a process's release and settings, and their standing beside those in force
+terms.py             a process's release and settings, and how they compare with the host's
 decision.py          the states of a store, and what each process does in them
 run_directory.py     the files through which the host and its clients find each other
 participant.py       the loop that carries out the decisions

@@ -1,4 +1,4 @@
-"""The release and settings of a process, and how they stand beside the terms *in force*, which are the host's. Pure."""
+"""A process's *terms* (its release and settings), and how they compare with the terms *in force*, the host's. Pure."""
 
 from __future__ import annotations
 

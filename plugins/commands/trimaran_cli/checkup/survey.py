@@ -192,7 +192,7 @@ class Survey:
         await _gather(work)
 
     async def _ask_authorizers(self, url: str, subjects: Iterable[_Subject]) -> None:
-        """Ask one member whether anonymous reads are allowed. If the others' authorizers differ, that is a finding."""
+        """Ask one member whether anonymous reads are allowed. Mismatched authorizers are reported separately."""
         question = Struct()
         question.update({"verb": "read", "rpc": "/etcdserverpb.KV/Range", "anonymous": True})
         question["key"] = b64encode(ANY_KEY).decode()
@@ -313,7 +313,7 @@ def _entry(given: Sequence[Visit]) -> Visit:
 
 
 def _advertised_listeners(subject: _Subject, visited_url: str) -> list[Listener]:
-    """List plain peer URLs, and client URLs with the visited one's scheme, which share its TLS settings and callers."""
+    """List plaintext peer URLs, and client URLs with the scheme of `visited_url`: same TLS settings, so same access."""
     is_secure = visited_url.startswith("https:")
     clients = [Listener("client", each) for each in subject.client_urls if each.startswith("https:") == is_secure]
     return clients + [Listener("peer", each) for each in subject.peer_urls if re.fullmatch("(http|tcp)://[^@]*", each)]

@@ -15,7 +15,7 @@ from trimaran_support.locations import expand_home
 
 
 def profile_step(error: ApiError) -> str:
-    """Advise the client profile if a data directory's member denied access; empty otherwise.
+    """Advice to load the client profile, if access through a member's data directory was denied; otherwise empty.
 
     The advice names one endpoint, because `snapshot save` rejects the profile's list.
     """

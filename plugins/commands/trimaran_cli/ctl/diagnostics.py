@@ -21,7 +21,7 @@ M = TypeVar("M", bound=Message)
 
 
 async def diagnose(client: Client, method: str, request: Message, response: type[M]) -> M:
-    """Call a Diagnostics method. Raises Failed if the server lacks the service or denies the call, else ApiError."""
+    """Call a Diagnostics method. Raises Failed if it is unsupported, is denied or times out; else ApiError."""
     try:
         data = await client.backend.call(f"/trimaran.Diagnostics/{method}", request.SerializeToString())
     except PermissionDenied as error:

@@ -52,7 +52,7 @@ def json_line(fields: Mapping[str, object]) -> str:
 
 
 def read_keys(reader: JsonReader) -> Iterator[KeyValue]:
-    """Yield the file's keys. Raises ValueError, even after the last: the file is valid only if the iterator ends."""
+    """Yield the file's keys. May raise ValueError even after the last key, so exhaust the iterator to validate it."""
     top: dict[str, Any] = {}
     has_keys = has_values = False
     with closing(Spool[tuple[int, object]]()) as early:

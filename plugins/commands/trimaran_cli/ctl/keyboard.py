@@ -45,7 +45,7 @@ async def until_quit_key(work: Callable[[], Awaitable[None]]) -> None:
 
 
 def _has_keyboard() -> bool:
-    """Whether this is the terminal's foreground job. Any other would be stopped if it read or configured it."""
+    """Whether this is the foreground job. A background job is stopped if it reads or configures its terminal."""
     with suppress(OSError):  # not the controlling terminal, so there is no job control
         return os.tcgetpgrp(_STDIN) == os.getpgrp()
     return os.isatty(_STDIN)

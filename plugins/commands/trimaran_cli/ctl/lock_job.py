@@ -151,7 +151,7 @@ class Job:
             self.forward(signal.SIGKILL if signal.SIGTERM in self._received else signal.SIGTERM)
 
     def _suspend(self, pid: int) -> None:
-        """Suspend `pid`, and resume the job when the command is continued."""
+        """Suspend `pid`, which is this process or its group. Blocks until it is continued, then resumes the job."""
         handler = signal.signal(signal.SIGTSTP, signal.SIG_DFL)
         os.kill(pid, signal.SIGTSTP)
         signal.signal(signal.SIGTSTP, handler)

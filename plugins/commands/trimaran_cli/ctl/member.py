@@ -58,7 +58,7 @@ def add(settings: Settings, words: tuple[str, ...], peer_urls: str, learner: boo
 
 
 async def _warn_of_quorum(client: Client) -> None:
-    """Warn if a new voter would cost the quorum. Listing the members for this needs no quorum, and may fail."""
+    """Warn if adding a voter would break quorum. Listing the members needs no quorum, and errors are ignored."""
     with trio.move_on_after(_LIST_S), suppress(ApiError):
         listed = await call(client, "Cluster/MemberList", pb.MemberListRequest(), pb.MemberListResponse)
         voters = [each for each in listed.members if not each.isLearner]

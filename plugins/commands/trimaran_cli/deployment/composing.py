@@ -40,7 +40,7 @@ _NEEDED: Final = {"authorization": "policy", "auth_callers": "certificate"}
 def compose(backup_url: str, transport: str | None, options: PluginOptions, selected: Mapping[str, Any]) -> Composition:
     """Work out the cluster's plugins and options. `selected` has the parsed settings that select them, by keyword."""
     plugins, selected = Plugins(), {name: value for name, value in selected.items() if value}
-    if "," in selected.get("auth_token", ""):  # in the table, its paths can be made absolute
+    if "," in selected.get("auth_token", ""):  # move inline options to the table, where paths become absolute
         selected["auth_token"], *inline = selected["auth_token"].split(",")
         if not all("=" in each for each in inline):
             raise ConfigError("--auth-token has an option without a value: write name,option=value,option=value")
@@ -124,7 +124,7 @@ def _check_without_secrets(config: NodeConfig) -> None:
         for each in filter(None, selected_plugins(config, plugins, kind.name)):
             options = config.plugin_options.get(f"{kind.name}.{getattr(each, 'name', each)}", {})
             try:
-                if options or kind.name != "transport":  # all installed ones count as selected
+                if options or kind.name != "transport":  # every installed transport is listed, even if unused
                     make_options(plugins.load(kind, each) if isinstance(each, str) else each, options)
             except PluginError as error:
                 if not _lacks_secret(error):

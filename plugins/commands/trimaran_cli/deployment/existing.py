@@ -37,7 +37,7 @@ _REVOCATION_LISTS: Final = ("ca.crl", "peer-ca.crl")
 
 
 class MemberFolder:
-    """A member's folder and settings. Relative paths (before 0.5) start at the folder, in which the member runs.
+    """A member's folder and settings. Paths written before 0.5 are relative to the folder, where the member runs.
 
     If the folder is lost, `listed_in` is another member's file, which stands in for its own.
     """
@@ -60,7 +60,7 @@ class MemberFolder:
 
     @cached_property
     def loaded_config(self) -> NodeConfig:
-        """Like `config`, but with all files of plugins loaded. Raises PluginError."""
+        """Like `config`, but with all plugin files loaded. Raises PluginError."""
         with chdir(self.file.parent):
             return resolve(self._settings).config
 
@@ -147,7 +147,7 @@ class Deployment:
         return [each.client_url for each in self.listed]
 
     def disagreement(self) -> str | None:
-        """Describe how the members' access rules differ, if a folder was away or a command interrupted; else None."""
+        """How the members' access rules differ, or None. An absent folder or an interrupted command can cause this."""
         first, *others = [each for each in self.members if REMOVAL_MARK not in each.marks] or self.members
         expected = _access_rules(first)
         for other in others:

@@ -47,7 +47,7 @@ class Member:
 
     @property
     def listen_host(self) -> str:
-        """The address to listen on. For a DNS name it is 0.0.0.0: a machine often resolves its own name to loopback."""
+        """The listen address; 0.0.0.0 for any name but localhost, as hosts often resolve their own name to loopback."""
         try:
             return str(ip_address(self.host))
         except ValueError:

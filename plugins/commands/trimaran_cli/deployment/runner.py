@@ -50,7 +50,7 @@ class Runner:
         self._is_first_start = not any((each / LOG_FILE).exists() or is_used(each / "data") for each in self._starting)
 
     async def run(self) -> None:
-        """Run the members until a signal. Raises ClickException or OSError, possibly in a group, if one has failed."""
+        """Run until signalled or all members exit. Raises ClickException or OSError, maybe in a group, if one fails."""
         if not self._starting:
             raise click.ClickException(f"{self._directory}: {MARKS[REMOVAL_MARK]}")
         # nohup ignores SIGHUP.

@@ -100,7 +100,7 @@ class JoinResponse(NamedTuple):
 
 
 def _text(value: object) -> str:
-    """Validate a string. Raises TypeError, or ValueError for a lone surrogate: valid in JSON, but not in UTF-8."""
+    """Validate a string. Raises TypeError, or ValueError for a lone surrogate (valid JSON, but not UTF-8 or protobuf)."""
     if not isinstance(value, str):
         raise TypeError(f"expected a string, not {type(value).__name__}")
     value.encode()

@@ -28,7 +28,7 @@ async def open_client(node: Node, pipeline: Pipeline, caller: Caller) -> AsyncIt
 def frontend_client(
     node: Node, pipeline: Pipeline, peer: str, metadata: Mapping[str, str], common_name: str
 ) -> AbstractAsyncContextManager[Client]:
-    """Implements hooks.frontend.Served.client. Checks types first: the values must not raise in the member's turn."""
+    """Implements hooks.frontend.Served.client. Checks types now, or a bad value would raise in the member's turn."""
     if not all(isinstance(each, str) for each in (peer, common_name, *metadata.values())):
         raise TypeError("a client's peer, token and common_name must be str")
     if not isinstance(peer, ConnectionAddress) and not peer.rpartition(":")[2].isdigit():  # no port tells it apart

@@ -181,5 +181,5 @@ class NodeActivity:
 
 
 def ask_members(member: Member, name: str, request: bytes, timeout_s: float, resume: Resume) -> None:
-    """Send a service's request to all members (hooks.services.ServiceCall). Only the first `resume` call counts."""
+    """Send a service's request to all members (hooks.services.ServiceCall). `resume` must ignore repeated calls."""
     ask_all(member, PeerMethod.SERVICE, name.encode() + b"\0" + request, timeout_s, resume)

@@ -342,7 +342,7 @@ def _waits(steps: Steps) -> Waiting[None]:
 
 
 def inherited_metadata(call: ServedCall) -> Mapping[str, str]:
-    """The metadata for a service's requests. It omits `hasleader`, already checked, so that they wait for a leader."""
+    """The metadata for a service's requests. Omits the already checked `hasleader`, so they wait for a leader."""
     return {key: value for key, value in call.metadata.items() if key != "hasleader"}
 
 

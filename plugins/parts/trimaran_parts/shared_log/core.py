@@ -511,7 +511,7 @@ class SharedOrder:
             self.call_failed(result)
 
     def leave(self, done: Callable[[], None]) -> None:
-        """Let another member take over from this stopping one now. Calls `done` even if the log is unreachable."""
+        """On shutdown, let another member take over immediately. Calls `done` even if the log is unreachable."""
 
         def left(result: Exception | None) -> None:
             self._have_done(result)

@@ -18,7 +18,7 @@ RETRY_S = 5.0
 
 
 class DowngradeSnapshot:
-    """Renews the log's snapshot in a downgrade. `save` saves the present or a later state, and reports the result."""
+    """Replaces the log's snapshot on downgrade. `save` saves the current or a later state, and reports the result."""
 
     def __init__(self, member: Member, save: Callable[[Callable[[Exception | None], None]], None]) -> None:
         self._member = member

@@ -78,7 +78,7 @@ def _check_machine(machine: Machine, progress: Progress, cluster_id: int) -> Non
 
 
 def monitor(cache: StateCache, node: EngineOwner) -> None:
-    """Check the cache periodically while the member runs. Between checks, deleted but open files still work."""
+    """Check the cache periodically while the member runs. Open files deleted between checks still read correctly."""
 
     def check() -> None:
         if node.member.stopped is not None:

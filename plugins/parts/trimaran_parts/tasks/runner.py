@@ -175,7 +175,7 @@ class Runner:
             run.ended.set()
 
     async def _wait_for_end(self, run: _Run) -> None:
-        """Wait for the run to end, and log the wait: trio cannot abandon a task. The member stops without it."""
+        """Wait for the run to end, and log the delay: trio cannot abandon a task. A stopping member does not wait."""
         self._is_stuck = not run.ended.is_set()
         if self._is_stuck and self._is_stopping:
             self.done.set()

@@ -241,7 +241,7 @@ class CorruptionCheck:
         self._owes_agreement |= bool(comparison.corrupt)
 
     def _repeat(self, last: Comparison | None) -> None:
-        """Repeat the round, but only once a silent member is back: it costs each member a read of its whole state.
+        """Repeat the round. If members were silent, wait for one to return: a round reads every member's whole state.
 
         It does not wait if a member was outvoted, because that one may not have received its verdict.
         """

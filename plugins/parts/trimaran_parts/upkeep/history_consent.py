@@ -44,7 +44,7 @@ class Consent:
         except (OSError, ValueError) as error:
             self._report(error)
         if not self._is_asking:
-            self._record(set())  # it would miss their changes
+            self._record(set())  # forget the peers' consent, which goes stale if this member does not ask
         member.peer_rpcs.serve(PeerMethod.HISTORY, lambda _, done: done(_YES if _consents(member.config) else b"no"))
 
     @property

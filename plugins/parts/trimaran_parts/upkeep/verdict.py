@@ -62,7 +62,7 @@ class Comparison(NamedTuple):
 def conclude(
     revision: int, fingerprints: Mapping[int, Fingerprint], members: Collection[int], voters: Collection[int]
 ) -> Comparison:
-    """Find who differs from the majority: more than half of all voters, silent ones included, and at least two."""
+    """Find the outvoted members. A majority is at least two members, and over half of all voters, responding or not."""
     values = _comparable(fingerprints)
     silent = tuple(sorted(member for member in members if member not in values))
     groups = [[member for member in values if values[member] == value] for value in dict.fromkeys(values.values())]
@@ -91,7 +91,7 @@ def _comparable(fingerprints: Mapping[int, Fingerprint]) -> Mapping[int, Hashabl
 
 
 def _comparable_keys(fingerprints: Mapping[int, Fingerprint]) -> Mapping[int, Hashable]:
-    """The hashes of keys that have the most common scope. Those of different scopes cannot be compared."""
+    """The key hashes with the most common scope. Hashes with different scopes cannot be compared."""
     hashes = {member: each.keys for member, each in sorted(fingerprints.items()) if each.keys is not None}
     common = [revision for revision, _ in Counter(keys[0] for keys in hashes.values()).most_common(1)]
     return {member: keys for member, keys in hashes.items() if keys[0] in common}

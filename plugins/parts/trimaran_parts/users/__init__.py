@@ -205,7 +205,7 @@ class AuthService:
         reply_now(call, AuthenticateResponse(token=token))
 
     def _is_own_token(self, name: str, password: bytes) -> bool:
-        """Whether the password is that user's valid JWT, as from OIDC: most etcd clients can only send a password.
+        """Whether the password is that user's valid JWT (e.g. from OIDC): most etcd clients can only send a password.
 
         The client gets the same token back: it keeps its groups, and does not live longer.
         """

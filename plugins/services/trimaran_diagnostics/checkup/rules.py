@@ -76,7 +76,7 @@ def examine(facts: Facts, skipped: Collection[str] = ()) -> list[tuple[str, Find
 
 
 def _leader(facts: Facts) -> Iterator[Finding]:
-    """Report members without a leader in both readings. Lacking it in only one just indicates an election."""
+    """Report members that had no leader in either reading. A single leaderless reading only indicates an election."""
     without = [each for each in facts.members if each.first.has_leader is False and each.last.has_leader is False]
     if any(each.last.has_leader for each in facts.members):  # the check `repairs` reports the others
         without = [each for each in without if not each.last.is_repairing]
@@ -196,7 +196,7 @@ def _endpoints(facts: Facts) -> Iterator[Finding]:
 
 
 def _behind(facts: Facts) -> Iterator[Finding]:
-    """Report members that lag behind the others' commits at the first reading, so entries in flight do not count."""
+    """Report lagging members. Uses the others' commit index from the first reading, to ignore entries in flight."""
     for each in facts.members:
         committed = max((other.first.committed or 0 for other in facts.members if other is not each), default=0)
         if each.last.applied is None or each.last is each.first:
@@ -300,7 +300,7 @@ def _quota(facts: Facts) -> Iterator[Finding]:
 
 
 def _history(facts: Facts) -> Iterator[Finding]:
-    """Report a long, uncompacted history. A compacting client, such as Kubernetes, soon keeps under 90 % of it."""
+    """Report a long, uncompacted history. A compacting client like Kubernetes soon keeps under 90 % of revisions."""
     if any(each.last.is_compacting for each in facts.members):
         return
     known = (each.last for each in facts.members if each.last.compact_revision is not None)
