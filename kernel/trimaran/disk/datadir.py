@@ -170,7 +170,8 @@ class DataDir:
             if found := in_use(os.listdir(wal_dir)):
                 raise StorageForeignError(
                     f"--wal-dir {wal_dir} is not empty (it contains {found[0]!r}), but this member is new: choose another "
-                    "directory, or mount the data directory's disk. If that disk is lost, move the old log away"
+                    "directory, or mount the data directory's disk. If that disk is lost, move the old log away, and "
+                    "replace or restore the member (docs/disaster-recovery.md)"
                 )
             link.symlink_to(wal_dir.resolve())
             _write_format(self.path, read_format(self.path))

@@ -115,9 +115,8 @@ class Archiver:
                 await record_ages(run, position.folder)
                 needs_review = not self._memory.is_reviewed
                 await self._close(run, position)
-        if (
-            position and needs_review
-        ):  # review the archive now: a short-lived program never gets to it, and has no other member to do it
+        # Review the archive now: a short-lived program never gets to it, and has no other member to do it.
+        if position and needs_review:
             left_s = max(0, round(ends_at - trio.current_time(), 1))
             with self._last_attempt(left_s, "backup_not_reviewed", "keep the store open until it has saved a snapshot"):
                 if await run.is_alone():

@@ -6,11 +6,14 @@ Neither loop waits for uploads: otherwise a slow upload would make a standby con
 from __future__ import annotations
 
 from functools import partial
+from typing import Final
 
 import trio
 
 from trimaran_backup import ownership
 from trimaran_backup.run import Failures, Run
+
+_QUIET_BEATS: Final = 60
 
 
 async def beat(run: Run) -> None:
@@ -32,8 +35,10 @@ async def watch(run: Run) -> None:
     while True:
         with failures.counted():
             await settle(run)
-        is_urgent = failures.count or run.ownership.gate is not None or run.ownership.may_claim
-        await trio.sleep(ownership.HEARTBEAT_S * (1 if is_urgent else 60))
+        for _ in range(_QUIET_BEATS):  # not one long sleep, because the store may leave its folder meanwhile
+            await trio.sleep(ownership.HEARTBEAT_S)
+            if failures.count or run.ownership.gate is not None or run.ownership.may_claim:
+                break
 
 
 async def settle(run: Run, unix_time: float = 0.0) -> None:

@@ -206,16 +206,18 @@ class Ownership:
     def adopt(self, folder_id: str) -> None:
         """Continue a folder that the store's log or members have proved to be its own."""
         if folder_id != self.tenure.folder_id:
-            self.is_current = False
-            self.update(folder_id=folder_id, claim=0, source=None)
+            with self._lock:
+                self.is_current = False
+                self.update(folder_id=folder_id, claim=0, source=None)
 
     def leave_folder(self, root: Root, new_id: str) -> None:
         """Move to a new folder. If the old one was current, the new one succeeds it like a restore by hand."""
-        old, state = self.tenure.folder_id, self.tenure.state
-        was_current = [each.id for each in root.candidates()[-1:]] == [old]
-        self.is_current, self._pulse = False, None
-        source = Source(old, 0, 0, is_rewind=True) if was_current else None
-        self.update(folder_id=new_id, state=state if state is State.DISPLACED else State.CANDIDATE, source=source)
+        with self._lock:
+            old, state = self.tenure.folder_id, self.tenure.state
+            was_current = [each.id for each in root.candidates()[-1:]] == [old]
+            self.is_current, self._pulse = False, None
+            source = Source(old, 0, 0, is_rewind=True) if was_current else None
+            self.update(folder_id=new_id, state=state if state is State.DISPLACED else State.CANDIDATE, source=source)
 
     def is_behind(self, root: Root) -> bool:
         """Whether another store, or a later copy of this directory, has become current since this one was."""

@@ -9,6 +9,8 @@ from pathlib import Path
 from typing import Final
 
 from trimaran.hooks.log import QuietLog
+from trimaran.node import WriteGate
+from trimaran.runtime.storage.repair_files import read_peers
 from trimaran_backup.claims import Root
 from trimaran_backup.destination import listing
 from trimaran_backup.latest import latest_folder
@@ -26,20 +28,24 @@ class UnrelatedError(Exception):
 
 class Currency(Enum):
     CURRENT = auto()
-    BEHIND = auto()  # the archive has writes that the store lacks
+    BEHIND = auto()  # another store, or a later copy of this one, has owned the archive since
     UNKNOWN = auto()  # the store has not recorded its folder yet
 
 
 def currency_of(data_dir: Path, url: str) -> Currency:
     """Compare a store, which may be running, without changing it or the archive. Raises ArchiveError, StorageError."""
+    if len(read_peers(data_dir) or ()) > 1:  # a cluster's members get their data from each other
+        return Currency.CURRENT
     destination = open_destination(url)
     root = Root(listing(destination))  # first, because a store saves its tenure before it writes to the archive
-    tenure = read_tenure(data_dir)
-    if not root.has_other_stores(tenure.folder_id if tenure else ""):
-        return Currency.CURRENT
-    if tenure is None:
-        return Currency.UNKNOWN
-    ownership = Ownership(destination, tenure, lambda _: None, QuietLog())
+    if (tenure := read_tenure(data_dir)) is None:
+        return Currency.UNKNOWN if root.has_other_stores("") else Currency.CURRENT
+    if not root.claim_of(tenure.folder_id):
+        if not root.has_other_stores(tenure.folder_id):
+            return Currency.CURRENT
+        if tenure.source and tenure.source.was_left:
+            return Currency.BEHIND
+    ownership = Ownership(destination, tenure, lambda _: None, QuietLog(), WriteGate())  # the rules of `backup_restore`
     try:
         is_outdated = (
             _is_candidate_behind(ownership, root) if _is_candidate(ownership, root) else ownership.is_behind(root)

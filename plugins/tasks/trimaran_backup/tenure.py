@@ -34,6 +34,11 @@ class Source(NamedTuple):
     is_rewind: bool = False
     note: str = ""
 
+    @property
+    def was_left(self) -> bool:
+        """Whether nothing was restored: the store has left this folder, because it could not continue it."""
+        return self.revision == 0
+
 
 class Tenure(NamedTuple):
     """A store's place in its archive. It has a `folder_id` even before that folder exists.

@@ -101,7 +101,7 @@ def test_directory_that_is_behind_its_backup_gets_a_warning():
     for name in ("old", "new"):
         with open_store_blocking(name, open_timeout_s=200, backup_url="far", backup_restore=True) as store:
             store.increment("runs")
-    assert "has writes that" in init("old")
+    assert "is behind its backup" in init("old")
     shutil.rmtree("prod")
     assert "Warning" not in init("new")
 

@@ -64,9 +64,10 @@ class Attachment(Participant):
         is_opening = self._accepted is None
         await self._wait_until_served(timeout_s)
         running = self.facts.terms
-        is_unchecked = is_opening and self.terms.restores and not (running and running.restores)
-        if running and is_unchecked and not is_locked(self.run.member_lock):
-            from trimaran_host.shared.restore_check import require_current  # it loads the whole backup
+        if is_opening and self.terms.restores and running and not running.restores:
+            from trimaran_host.shared.restore_check import (
+                require_current,  # only now, because it loads the backup's code
+            )
 
             accepted, self._accepted = self._accepted, None  # so that another attempt is checked too
             await require_current(self.plan, running, self.facts)

@@ -16,14 +16,16 @@ from trimaran_backup import trimaran_tasks
 from trimaran_backup.errors import ArchiveError
 from trimaran_backup.returning import Currency, currency_of
 from trimaran_backup.tenure import read_tenure
+from trimaran_client.log_relay import LOG
 from trimaran_host.shared import earlier_releases as earlier
 from trimaran_host.shared.decision import Facts
 from trimaran_host.shared.differences import not_restored
 from trimaran_host.shared.plan import Plan
-from trimaran_host.shared.terms import Terms
+from trimaran_host.shared.terms import StoreConflictError, Terms
 from trimaran_settings.protections import BACKUP
 
-LIMIT_S = 10.0
+#: As long as a start waits for the archive.
+LIMIT_S = 5.0
 _POLL_S: Final = 0.25
 
 
@@ -40,11 +42,13 @@ async def require_current(plan: Plan, running: Terms, facts: Facts) -> None:
     except ArchiveError as error:
         problem = str(error)
     if currency is Currency.BEHIND:
-        raise not_restored(plan, "lacks writes that its backup has")
-    # As at a start, a store that has owned or restored an archive does not depend on reaching it.
-    tenure = read_tenure(plan.data_dir)
-    if currency is Currency.UNKNOWN and not (tenure and (tenure.claim or tenure.source)):
-        raise not_restored(plan, f"cannot be compared with its backup ({problem})")
+        raise not_restored(plan, "is behind its backup")
+    if currency is Currency.UNKNOWN:
+        finding = f"{plan.data_dir} is open without backup_restore, and cannot be compared with its backup ({problem})"
+        # As at a start, a store that has owned or restored an archive does not depend on reaching it.
+        if not ((tenure := read_tenure(plan.data_dir)) and (tenure.claim or tenure.source)):
+            raise StoreConflictError(f"{finding}: check the backup with `trimaran backup status`, and try again")
+        LOG.warning("%s. If the store is outdated, its next start sets the new writes aside", finding)
 
 
 async def _compare(plan: Plan) -> Currency:

@@ -46,7 +46,7 @@ def _newer_writes(path: Path) -> Iterator[str]:
         try:
             if currency_of(path, url) is Currency.BEHIND:
                 yield (
-                    f"Warning: {url} has writes that {path} lacks. To keep them, {_AGAIN} from the directory that ran last."
+                    f"Warning: {path} is behind its backup {url}. To keep any newer writes, {_AGAIN} from the directory that ran last."
                 )
         except (ArchiveError, StartupError) as error:
             yield f"Warning: {path} could not be compared with its backup: {error}"
@@ -82,7 +82,7 @@ def _omissions(source: Source, config: NodeConfig, has_backup_url: bool) -> Iter
 
 
 def _plugins(record: Record, earlier: list[str], selected: list[str], config: NodeConfig) -> Iterator[tuple[str, str]]:
-    """Yield omitted plugins with their remedies. A flag lists all of its kind: only its last occurrence counts."""
+    """Yield omitted plugins with their remedies. A flag lists all plugins of its kind: only its last occurrence counts."""
     replaceable = omitted(earlier, selected, [name for name in selected if name not in _ALWAYS])
     for name in (each for each in earlier if each not in selected):
         setting, plugin = selection_of(name)

@@ -12,6 +12,7 @@ from unittest.mock import Mock
 import httpx
 import pytest
 import trio
+import trio.testing
 
 import trimaran
 from tests import servers
@@ -20,13 +21,16 @@ from tests.plugins.client.embedded.programs import DEADLINE_S
 from tests.plugins.client.host.shared.hosts import holding, hosts, replace_host, until
 from tests.plugins.tasks.backup.live import archived, cli, logged, newest_catalog, remove_claims
 from trimaran import StorageError, errors, open_node_blocking, open_store_blocking
+from trimaran.api.messages import Member
 from trimaran.node import WriteGate
+from trimaran.runtime.storage.repair_files import member_info, write_peers
 from trimaran_backup import archiver, keeper, ownership, reviews, standby, starting, tenure
 from trimaran_backup.about import read_about
 from trimaran_backup.directory import Directory
 from trimaran_backup.errors import ArchiveError
 from trimaran_backup.files import read_head
 from trimaran_backup.pacing import Budget
+from trimaran_backup.returning import Currency, currency_of
 from trimaran_backup.tenure import read_tenure
 from trimaran_host.shared import restore_check
 from trimaran_support import swapping
@@ -228,7 +232,7 @@ def test_worker_does_not_join_a_script_that_has_started_empty_beside_the_backup(
 @pytest.mark.parametrize("script", [{"backup_url": "backup"}, {"backup_url": "elsewhere"}], ids=["same", "other URL"])
 def test_worker_does_not_join_a_script_in_an_outdated_directory(script):
     run("old"), run("new")
-    with open_store_blocking("old", **script), pytest.raises(trimaran.StoreConflictError, match="lacks writes"):
+    with open_store_blocking("old", **script), pytest.raises(trimaran.StoreConflictError, match="is behind its backup"):
         open_store_blocking("old", **AUTO)
     assert run("third") == 3
 
@@ -245,11 +249,12 @@ def test_worker_does_not_join_an_empty_store_whose_host_has_not_reached_an_archi
 
 
 @pytest.mark.long
-def test_worker_that_cannot_reach_the_archive_joins_only_a_store_that_has_owned_it(monkeypatch):
+def test_worker_that_cannot_reach_the_archive_joins_only_a_store_that_has_owned_it(monkeypatch, caplog):
     run("first")
     monkeypatch.setattr(Directory, "pages", Mock(side_effect=ArchiveError("unreachable")))
     with open_store_blocking("first", backup_url="backup"), open_store_blocking("first", **AUTO) as worker:
         assert worker.increment("runs") == 2
+    assert "cannot be compared" in caplog.text
     with (
         open_store_blocking("second", backup_url="backup"),
         pytest.raises(trimaran.StoreConflictError, match="unreachable"),
@@ -471,6 +476,65 @@ def test_store_does_not_return_to_the_folder_that_it_has_left(tmp_path, monkeypa
         store.increment("runs")
         [folder] = until(lambda: list(tmp_path.glob("backup/002-*")))
         assert read_tenure(tmp_path / "data").folder_id in folder.name
+
+
+def test_claim_in_progress_does_not_count_for_the_next_folder(tmp_path):
+    class Lock:
+        """A claim completes just before its first user gets it."""
+
+        def __enter__(self):
+            owner._lock = threading.RLock()
+            assert owner.reopen(root)
+
+        def __exit__(self, *_):
+            pass
+
+    run("data")
+    for move in (lambda: owner.leave_folder(root, "0000000b"), lambda: owner.adopt("0000000b")):
+        owner = ownership.Ownership(Directory.parse("backup"), read_tenure(tmp_path / "data"), Mock(), Mock())
+        root, owner._lock = owner.look(), Lock()
+        move()
+        assert not owner.is_current
+
+
+def test_store_without_backup_restore_looks_often_once_it_has_left_its_folder(monkeypatch):
+    async def settle(run):
+        looks.append(trio.current_time())
+
+    async def leave_after_the_first_look():
+        run = Mock(has_folder=trio.Event(), ownership=Mock(gate=None, may_claim=False))
+        run.has_folder.set()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(keeper.watch, run)
+            await trio.sleep(20)
+            run.ownership.may_claim = True
+            await trio.sleep(15)
+            nursery.cancel_scope.cancel()
+
+    looks = []
+    monkeypatch.setattr(keeper, "settle", settle)
+    monkeypatch.setattr(ownership, "HEARTBEAT_S", 8.0)
+    trio.run(leave_after_the_first_look, clock=trio.testing.MockClock(autojump_threshold=0))
+    assert looks == [0, 24, 32]
+
+
+@pytest.mark.long
+def test_older_copy_of_the_owners_directory_is_behind_until_it_has_claimed_a_new_folder(tmp_path):
+    run("data")
+    shutil.copytree("data", "copy")
+    run("data"), run("data")
+    assert [currency_of(tmp_path / name, "backup") for name in ("data", "copy")] == [Currency.CURRENT, Currency.BEHIND]
+    with node("copy", backup_restore=False):
+        until(lambda: list(tmp_path.glob("backup/002-*")))
+        assert currency_of(tmp_path / "copy", "backup") is Currency.BEHIND
+
+
+def test_member_of_a_cluster_needs_no_claim_of_its_own(tmp_path):
+    run("first")
+    assert currency_of(tmp_path / "follower", "backup") is Currency.UNKNOWN
+    (tmp_path / "follower").mkdir()
+    write_peers(tmp_path / "follower", [member_info(Member(ID=number)) for number in (1, 2)])
+    assert currency_of(tmp_path / "follower", "backup") is Currency.CURRENT
 
 
 def test_start_without_backup_restore_forgets_that_a_standby_gave_up(tmp_path, monkeypatch):

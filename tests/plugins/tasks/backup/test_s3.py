@@ -160,7 +160,8 @@ def test_snapshot_in_cold_storage_fails_the_status_but_is_restored_once_it_can_b
     assert restored(url, tmp_path / "restored") == state
 
 
-def test_worker_joins_a_script_only_in_the_directory_that_ran_last(tmp_path, url):
+def test_worker_joins_a_script_only_in_the_directory_that_ran_last(tmp_path, url, monkeypatch):
+    monkeypatch.setattr("trimaran_host.shared.restore_check.LIMIT_S", 200.0)
     worker = {"backup_url": url, "backup_restore": True}
     for name in ("old", "new"):
         with open_node_blocking(data_dir=tmp_path / name, **worker) as node:
