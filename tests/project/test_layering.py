@@ -58,6 +58,7 @@ INSIDERS = {
     "trimaran_host.closed_store": _FORMATS,
     "trimaran_host.counters": "must act in the very step in which the store commits",
     "trimaran_host.rollback": "reads the member's versions, which a policy may hide from the program",
+    "trimaran_host.shared.restore_check": "reads whether the member is alone",
     "trimaran_host.starting.sequence": "records which observers are required, and reads whether the member is alone",
     "trimaran_snapshot.etcd_database": _FORMATS,
     "trimaran_snapshot.etcd_deadlines": _FORMATS,

@@ -10,7 +10,6 @@ from typing import Final
 
 from trimaran.hooks.log import QuietLog
 from trimaran.node import WriteGate
-from trimaran.runtime.storage.repair_files import read_peers
 from trimaran_backup.claims import Root
 from trimaran_backup.destination import listing
 from trimaran_backup.latest import latest_folder
@@ -33,9 +32,7 @@ class Currency(Enum):
 
 
 def currency_of(data_dir: Path, url: str) -> Currency:
-    """Compare a store, which may be running, without changing it or the archive. Raises ArchiveError, StorageError."""
-    if len(read_peers(data_dir) or ()) > 1:  # a cluster's members get their data from each other
-        return Currency.CURRENT
+    """Compare a lone store, which may be running. Changes nothing. Raises ArchiveError, StorageError."""
     destination = open_destination(url)
     root = Root(listing(destination))  # first, because a store saves its tenure before it writes to the archive
     if (tenure := read_tenure(data_dir)) is None:

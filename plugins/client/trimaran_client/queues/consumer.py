@@ -67,9 +67,8 @@ class ConsumingWorker(BaseWorker):
             return
         self._running, self._logged = job, ""
         try:
-            failure = (
-                Missed() if self._doer.is_paused else await self._call(job)
-            )  # give the job back if the program began to exit during the take
+            # Give the job back if the program began to exit during the take.
+            failure = Missed() if self._doer.is_paused else await self._call(job)
         except BaseException as error:
             failure = error
             raise

@@ -11,6 +11,7 @@ notices.py           passes a host's warnings to its clients' logs
 settings.py          the settings, in a form that can be compared and sent
 plan.py              from the arguments of `open_store` to what a host needs
 differences.py       warns about pending settings, and refuses unsafe ones
+restore_check.py     refuses an outdated store whose host lacks `backup_restore`
 launch.py            starts a host's process
 restarts.py          the pauses between hosts that keep dying
 head_start.py        starts a host while the client is still being imported

@@ -7,11 +7,13 @@ The program's writes would be set aside at the next start. The host cannot tell 
 from __future__ import annotations
 
 import os
+from pathlib import Path
 from typing import Final
 
 import anyio
 
 from trimaran.hooks.loader import make_options
+from trimaran.runtime.storage.repair_files import read_peers
 from trimaran_backup import trimaran_tasks
 from trimaran_backup.errors import ArchiveError
 from trimaran_backup.returning import Currency, currency_of
@@ -32,7 +34,7 @@ _POLL_S: Final = 0.25
 async def require_current(plan: Plan, running: Terms, facts: Facts) -> None:
     """Compare the served store with the program's archive. Raises StoreConflictError, StorageError."""
     writes_tenure = BACKUP in running.protections(facts.waived) and earlier.series(running.version) >= [0, 7]
-    if not writes_tenure and read_tenure(plan.data_dir) is None:
+    if is_clustered(plan.data_dir) or not (writes_tenure or read_tenure(plan.data_dir)):
         return
     currency, problem = Currency.UNKNOWN, f"no result within {LIMIT_S:g} s"
     try:
@@ -42,13 +44,18 @@ async def require_current(plan: Plan, running: Terms, facts: Facts) -> None:
     except ArchiveError as error:
         problem = str(error)
     if currency is Currency.BEHIND:
-        raise not_restored(plan, "is behind its backup")
+        raise not_restored(plan, "is behind its backup (if it is an older copy, move it away before the next start)")
     if currency is Currency.UNKNOWN:
         finding = f"{plan.data_dir} is open without backup_restore, and cannot be compared with its backup ({problem})"
         # As at a start, a store that has owned or restored an archive does not depend on reaching it.
         if not ((tenure := read_tenure(plan.data_dir)) and (tenure.claim or tenure.source)):
             raise StoreConflictError(f"{finding}: check the backup with `trimaran backup status`, and try again")
         LOG.warning("%s. If the store is outdated, its next start sets the new writes aside", finding)
+
+
+def is_clustered(data_dir: Path) -> bool:
+    """Whether the store gets its data from other members, so that its own claim says nothing. Raises StorageError."""
+    return len(read_peers(data_dir) or ()) > 1
 
 
 async def _compare(plan: Plan) -> Currency:

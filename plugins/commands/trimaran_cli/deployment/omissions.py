@@ -20,6 +20,7 @@ from trimaran_backup.errors import ArchiveError
 from trimaran_backup.returning import Currency, currency_of
 from trimaran_cli.deployment.plan import CONFIG_FILE
 from trimaran_cli.deployment.seeding import Source
+from trimaran_host.shared.restore_check import is_clustered
 from trimaran_host.shared.run_directory import RunDirectory
 from trimaran_settings.config_file import CONFIG_DIR
 from trimaran_settings.plugin_files import listed
@@ -44,9 +45,10 @@ def omission_lines(source: Source, config: NodeConfig, *, has_backup_url: bool) 
 def _newer_writes(path: Path) -> Iterator[str]:
     if url := _path(_terms(path), "tasks.backup.url", ""):
         try:
-            if currency_of(path, url) is Currency.BEHIND:
+            if not is_clustered(path) and currency_of(path, url) is Currency.BEHIND:
                 yield (
-                    f"Warning: {path} is behind its backup {url}. To keep any newer writes, {_AGAIN} from the directory that ran last."
+                    f"Warning: {path} is behind its backup {url}. To keep any newer writes, "
+                    f"{_AGAIN} from the directory that ran last."
                 )
         except (ArchiveError, StartupError) as error:
             yield f"Warning: {path} could not be compared with its backup: {error}"

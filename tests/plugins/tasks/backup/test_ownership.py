@@ -33,6 +33,8 @@ from trimaran_backup.pacing import Budget
 from trimaran_backup.returning import Currency, currency_of
 from trimaran_backup.tenure import read_tenure
 from trimaran_host.shared import restore_check
+from trimaran_host.shared.decision import Facts
+from trimaran_host.shared.plan import make_plan
 from trimaran_support import swapping
 
 AUTO = {"backup_url": "backup", "backup_restore": True}
@@ -478,7 +480,8 @@ def test_store_does_not_return_to_the_folder_that_it_has_left(tmp_path, monkeypa
         assert read_tenure(tmp_path / "data").folder_id in folder.name
 
 
-def test_claim_in_progress_does_not_count_for_the_next_folder(tmp_path):
+@pytest.mark.parametrize("is_adopted", [False, True])
+def test_claim_in_progress_does_not_count_for_the_next_folder(tmp_path, is_adopted):
     class Lock:
         """A claim completes just before its first user gets it."""
 
@@ -490,11 +493,10 @@ def test_claim_in_progress_does_not_count_for_the_next_folder(tmp_path):
             pass
 
     run("data")
-    for move in (lambda: owner.leave_folder(root, "0000000b"), lambda: owner.adopt("0000000b")):
-        owner = ownership.Ownership(Directory.parse("backup"), read_tenure(tmp_path / "data"), Mock(), Mock())
-        root, owner._lock = owner.look(), Lock()
-        move()
-        assert not owner.is_current
+    owner = ownership.Ownership(Directory.parse("backup"), read_tenure(tmp_path / "data"), Mock(), Mock())
+    root, owner._lock = owner.look(), Lock()
+    owner.adopt("0000000b") if is_adopted else owner.leave_folder(root, "0000000b")
+    assert not owner.is_current
 
 
 def test_store_without_backup_restore_looks_often_once_it_has_left_its_folder(monkeypatch):
@@ -524,17 +526,20 @@ def test_older_copy_of_the_owners_directory_is_behind_until_it_has_claimed_a_new
     shutil.copytree("data", "copy")
     run("data"), run("data")
     assert [currency_of(tmp_path / name, "backup") for name in ("data", "copy")] == [Currency.CURRENT, Currency.BEHIND]
+    for note in tmp_path.glob("backup/closed-*"):
+        note.unlink()  # so that the copy must wait before it claims
     with node("copy", backup_restore=False):
         until(lambda: list(tmp_path.glob("backup/002-*")))
         assert currency_of(tmp_path / "copy", "backup") is Currency.BEHIND
 
 
 def test_member_of_a_cluster_needs_no_claim_of_its_own(tmp_path):
-    run("first")
-    assert currency_of(tmp_path / "follower", "backup") is Currency.UNKNOWN
-    (tmp_path / "follower").mkdir()
-    write_peers(tmp_path / "follower", [member_info(Member(ID=number)) for number in (1, 2)])
-    assert currency_of(tmp_path / "follower", "backup") is Currency.CURRENT
+    run("old"), run("new")
+    plan = make_plan("old", AUTO)
+    with pytest.raises(trimaran.StoreConflictError):
+        trio.run(restore_check.require_current, plan, plan.terms, Facts())
+    write_peers(tmp_path / "old", [member_info(Member(ID=number)) for number in (1, 2)])
+    trio.run(restore_check.require_current, plan, plan.terms, Facts())
 
 
 def test_start_without_backup_restore_forgets_that_a_standby_gave_up(tmp_path, monkeypatch):
