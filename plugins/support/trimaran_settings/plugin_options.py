@@ -17,7 +17,7 @@ from trimaran_settings.syntax import suggestion
 
 PluginOptions = Mapping[str, Mapping[str, Any]]
 #: The kinds of plugin that take options.
-OPTION_KINDS: Final = tuple(kind.name for kind in KINDS if kind is not COMMANDS)
+OPTION_KINDS: Final[tuple[str, ...]] = tuple(kind.name for kind in KINDS if kind is not COMMANDS)
 #: The names of options whose values are paths.
 _PATH_OPTION: Final = re.compile(r"(.*[-_])?(file|dir|directory|path)")
 
