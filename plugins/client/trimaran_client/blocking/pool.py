@@ -131,11 +131,16 @@ def _raise_if_from_handler(error: OSError) -> None:
 
 
 class _Route(NamedTuple):
-    """`file` is the socket's, so that another server at the same path does not get some of the client's calls."""
+    """The server that the client uses. `file` is its socket, so that another server at that path gets no calls."""
 
     channel: Channel
     idle: list[_Connection]
     file: os.stat_result
+
+    def has_same_socket(self) -> bool:
+        """Compares the time too, because the next server's socket often reuses the inode. Raises OSError."""
+        found = os.stat(self.channel.endpoint.path)
+        return os.path.samestat(found, self.file) and found.st_mtime_ns == self.file.st_mtime_ns
 
 
 class Pool:
@@ -196,7 +201,7 @@ class Pool:
         try:
             connection = _Connection(route.channel)
             self._sockets.add(weakref.ref(connection.socket, self._sockets.discard))
-            is_usable = os.path.samestat(os.stat(route.channel.endpoint.path), route.file) and not self.is_closed
+            is_usable = route.has_same_socket() and not self.is_closed
         except OSError as error:
             _raise_if_from_handler(error)
         else:

@@ -158,11 +158,13 @@ class Attachment(Participant):
         return None
 
     async def _replace_host(self) -> None:
-        self._successor_at = SYSTEM.monotonic() + self._backoff.next_s()
         try:
             await launch(self.plan, self.run, self.take_lock(), pending=self.terms._asdict())
         except (OSError, StartupError) as error:
             LOG.error("the pending change to %s cannot take effect: %s", self.run.data_dir, error)
+        finally:  # pause only now, because a pausing program dials the old host, which may lack its protections
+            if self.last_seen != self.terms:
+                self._successor_at = SYSTEM.monotonic() + self._backoff.next_s()
 
     def _failed(self, error: str) -> None:
         if self._restarts.failed(error, SYSTEM.monotonic()):

@@ -45,6 +45,15 @@ def paused(directory):
         os.kill(host, signal.SIGCONT)
 
 
+def test_newer_socket_with_the_same_inode_is_not_used(directory):
+    with connected(directory) as client:
+        route = pool_of(client).route
+        route.idle.clear()
+        os.utime(route.channel.endpoint.path, ns=(0, route.file.st_mtime_ns + 10**9))
+        assert client.get("missing") is None
+        assert not route.idle
+
+
 def test_calls_of_any_size_and_their_errors_need_no_task(directory, monkeypatch):
     with connected(directory) as client:
         monkeypatch.setattr(client.portal, "begin", None)

@@ -7,12 +7,13 @@ import re
 import shlex
 import shutil
 import signal
-from contextlib import nullcontext
+from contextlib import closing, nullcontext
 from functools import partial
 from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
+import trio
 
 import trimaran
 from tests.compatibility.released.released_build import package_path, released_build
@@ -21,7 +22,7 @@ from tests.plugins.client.host.shared.hosts import guest, has_limit, holding, ho
 from tests.plugins.tasks.backup.live import cli
 from trimaran import errors, open_node_blocking, open_store_blocking
 from trimaran.hooks.policy import Observer
-from trimaran_host.shared import decision
+from trimaran_host.shared import attachment, decision
 from trimaran_host.shared.differences import conflict
 from trimaran_host.shared.plan import make_plan
 from trimaran_host.shared.terms import Standing
@@ -225,6 +226,20 @@ def test_application_does_not_use_a_host_that_was_started_while_it_was_paused(tm
         app.stdin.write(b"\n")
         app.stdin.flush()
         assert app.stdout.readline() == b"True\n"
+
+
+@pytest.mark.long
+def test_no_dial_reaches_the_unprotected_host_while_its_successor_starts(monkeypatch):
+    async def launch(plan, run, lock, **_):
+        with lock:
+            steps.append(app.turn(decision.Role.PROGRAM))
+
+    monkeypatch.setattr(decision, "ADDING_S", 1e9)
+    with open_store_blocking("data"), closing(attachment.Attachment(make_plan("data", LIMITS))) as app:
+        monkeypatch.setattr(attachment, "launch", launch)
+        steps = []
+        trio.run(app.join, DEADLINE_S)
+    assert steps == [decision.Step.WAIT]
 
 
 @pytest.mark.long
