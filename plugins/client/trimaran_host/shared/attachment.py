@@ -163,7 +163,7 @@ class Attachment(Participant):
         except (OSError, StartupError) as error:
             LOG.error("the pending change to %s cannot take effect: %s", self.run.data_dir, error)
         finally:  # pause only now, because a pausing program dials the old host, which may lack its protections
-            if self.last_seen != self.terms:
+            if not (self.facts.store is Store.SERVED and self.facts.terms == self.terms):
                 self._successor_at = SYSTEM.monotonic() + self._backoff.next_s()
 
     def _failed(self, error: str) -> None:
