@@ -285,15 +285,17 @@ async def test_alarm_stays_if_the_setting_says_so(opened):
             await client.put("k", b"v")
 
 
-async def test_member_that_is_not_alone_only_warns(opened, caplog):
+async def test_member_with_a_learner_drops_history_only_for_a_write_that_does_not_fit(opened, caplog):
     async with opened(listen_peer_urls=f"http://127.0.0.1:{free_port()}") as client:
         await client.cluster.add([f"http://127.0.0.1:{free_port()}"], learner=True)
         await write_versions(client, 1_200)
-        assert "Drop history" in str(await fill(client))
-        with pytest.raises(errors.NoSpace, match="Drop history"):
-            await client.put("k", b"v")
         assert (await idle(client)).store.compact_revision < 0
-    assert "history_large" in caplog.text
+        assert "history_large" in caplog.text
+        for _ in range(2 * QUOTA // len(VALUE)):
+            await client.put("k", VALUE)
+            await wait_for(client.node.space._work.measure)
+        assert (await idle(client)).store.compact_revision > 0
+    assert "history_dropped" in caplog.text
 
 
 async def test_opening_finishes_a_compaction_that_the_last_run_has_left(opened):

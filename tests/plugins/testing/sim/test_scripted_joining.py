@@ -116,7 +116,7 @@ def test_automatic_join_does_not_take_an_id_that_has_moved_to_another_url():
 
 
 def test_list_from_an_earlier_release_admits_or_refuses_without_retries(monkeypatch):
-    def without_index(members, version, _applied):
+    def without_index(members, version, _applied, _leader):
         return encode_roster(members, version)
 
     monkeypatch.setattr("trimaran.runtime.cluster.exchange.encode_roster", without_index)
