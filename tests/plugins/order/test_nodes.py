@@ -12,6 +12,7 @@ import trio
 from tests.plugins.order.memory import ThreadedLog, plugin_over
 from trimaran.api import errors
 from trimaran.failures import failures_of
+from trimaran.hooks.loader import Plugins
 from trimaran.hooks.order import AwayError
 from trimaran.runtime.base.config import NodeConfig
 from trimaran.runtime.node import NodeError
@@ -221,5 +222,5 @@ def test_members_register_again_after_all_entries_were_lost() -> None:
 def test_member_with_a_long_heartbeat_interval_attends_every_second() -> None:
     """The log would count it as dead in between, and give its leadership to another member."""
     given = NodeConfig(heartbeat_interval_s=10.0, election_timeout_s=50.0)
-    config = start.SharedLogEngine().configure(given, KeptLog()).member()
+    config = start.SharedLogEngine().configure(given, Plugins(), KeptLog()).member()
     assert (config.heartbeat_s, config.election_s) == (ATTEND_S, 50.0)
