@@ -12,6 +12,7 @@ from trimaran.hooks.log import QuietLog
 from trimaran.node import WriteGate
 from trimaran_backup.claims import Root
 from trimaran_backup.destination import listing
+from trimaran_backup.errors import ArchiveError
 from trimaran_backup.latest import latest_folder
 from trimaran_backup.ownership import Ownership
 from trimaran_backup.tenure import State, read_tenure
@@ -33,8 +34,14 @@ class Currency(Enum):
 
 def currency_of(data_dir: Path, url: str) -> Currency:
     """Compare a lone store, which may be running. Changes nothing. Raises ArchiveError, StorageError."""
+    earlier = read_tenure(data_dir)
+    if earlier and earlier.state is State.DISPLACED:  # as at a start, this needs no archive
+        return Currency.BEHIND
     destination = open_destination(url)
-    root = Root(listing(destination))  # first, because a store saves its tenure before it writes to the archive
+    root = Root(listing(destination))
+    if earlier and (earlier.claim or earlier.source) and not root.names:
+        raise ArchiveError(f"{destination} is empty or missing")
+    # Read it again, because a running store saves its tenure before it writes to the archive.
     if (tenure := read_tenure(data_dir)) is None:
         return Currency.UNKNOWN if root.has_other_stores("") else Currency.CURRENT
     if not root.claim_of(tenure.folder_id):

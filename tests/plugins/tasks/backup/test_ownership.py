@@ -264,6 +264,27 @@ def test_worker_that_cannot_reach_the_archive_joins_only_a_store_that_has_owned_
         open_store_blocking("second", **AUTO)
 
 
+@pytest.mark.parametrize("is_missing", [False, True], ids=["unreachable", "missing"])
+def test_worker_does_not_join_a_displaced_store_without_its_archive(tmp_path, monkeypatch, is_missing):
+    run("old"), run("new")
+    tenure.write_tenure(tmp_path / "old", read_tenure(tmp_path / "old")._replace(state=tenure.State.DISPLACED))
+    if is_missing:
+        shutil.rmtree("backup")
+    else:
+        monkeypatch.setattr(Directory, "pages", Mock(side_effect=ArchiveError("unreachable")))
+    plan = make_plan("old", AUTO)
+    with pytest.raises(trimaran.StoreConflictError, match="is behind its backup"):
+        trio.run(restore_check.require_current, plan, plan.terms, Facts())
+
+
+def test_worker_warns_if_the_archive_that_the_store_has_owned_is_missing(caplog):
+    run("data")
+    shutil.rmtree("backup")
+    plan = make_plan("data", AUTO)
+    trio.run(restore_check.require_current, plan, plan.terms, Facts())
+    assert "backup/ is empty or missing" in caplog.text
+
+
 def test_folder_that_is_restored_by_hand_becomes_current(tmp_path):
     run("first"), run("second")
     with node("job", backup_restore=False) as job:
