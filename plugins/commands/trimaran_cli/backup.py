@@ -42,7 +42,7 @@ def backup() -> None:
 def status(url: str, write_out: str, verify: bool, encryption_key_file: Path | None) -> None:
     """Show the revisions and times that the archive at URL can restore. URL is the cluster's --backup-url.
 
-    Needs no running cluster. Fails if the latest point of the newest or the last updated history lacks a file; with
+    Needs no running cluster. Fails if the latest point of the newest or the last updated folder lacks a file; with
     --verify, also if any file is damaged, or if a restore of that point would refuse the key file.
     """
     try:

@@ -118,13 +118,13 @@ def restore(
                 state = _single_state(Path(source), target, members, encryption_key_file)
                 fill = stack.enter_context(state.opened(bump_revision))
             else:
-                catalog = _history(members[0], source)
+                catalog = _only_catalog(members[0], source)
                 point = f"revision {to_rev}" if to_rev else "the latest" if to is None else format_time(int(to))
                 click.echo(f"The point to restore is {point}.")
                 if dry_run:  # the restore checks this itself, and also tries files that the listing shows as unusable
                     catalog.plan(target)
                 source = str(catalog.folder)
-                fill = _from_history(source, target, bump_revision, encryption_key_file)
+                fill = _from_backup(source, target, bump_revision, encryption_key_file)
             job = _Restore(source, fill, members)
             if members[0].transport is None:
                 job.plan_new_log(changes, dict(with_order_options({}, "new", order_option).get("order.new", {})))
@@ -165,8 +165,8 @@ def _require_stopped(members: Sequence[MemberFolder]) -> None:
         raise click.ClickException(f"stop all members first; these are running: {', '.join(running)}")
 
 
-def _history(member: MemberFolder, source: str | None) -> Catalog:
-    """The history to restore. Several are refused: the newest may be that of a cluster that has started empty."""
+def _only_catalog(member: MemberFolder, source: str | None) -> Catalog:
+    """The folder to restore. Several are refused: the newest may be that of a cluster that has started empty."""
     if not (source := source or member.values["backup_url"]):
         raise click.UsageError(f"{member.file} has no backup-url: pass --from")
     try:
@@ -179,7 +179,7 @@ def _history(member: MemberFolder, source: str | None) -> Catalog:
     return catalog
 
 
-def _from_history(source: str, target: Target, bump_revision: int, key_file: Path | None) -> Restore:
+def _from_backup(source: str, target: Target, bump_revision: int, key_file: Path | None) -> Restore:
     def fill(config: NodeConfig) -> Restored:
         nonlocal target  # the first call fixes the point for the others
         keys = keyring_of(key_file or _key_file(config, "tasks.backup", "wrapper.encrypted"))
