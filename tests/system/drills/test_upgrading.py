@@ -114,6 +114,30 @@ def test_three_members_upgrade_and_downgrade_under_load_without_data_loss(world:
     assert "Traceback" not in world.journals()
 
 
+@pytest.mark.parametrize("release", ["74990f9"])
+def test_release_with_the_same_cluster_version_needs_no_downgrade_command(world: World) -> None:
+    def install(package: str) -> None:
+        world.run(PAGE, "upgrade", lambda block: re.sub(r"trimaran-[\d.]+", package, block))
+
+    def release_of(host: str) -> str:
+        return world.shell(f"ssh {host} trimaran --version").split()[2].rstrip(",")
+
+    world.start()
+    urls = [f"http://127.0.0.1:{world.ports[host][0]}" for host in THREE]
+    with Load(world) as load, trimaran.connect_blocking(urls) as client:
+        load.progress()
+        write_with_ttls(client, "before")
+        _one_goes_up_and_back(world, load, NEWER)
+        for package, version in (("trimaran-0.4.0", trimaran.__version__), ("trimaran-0.2.0", "0.6.1")):
+            install(package)
+            assert {release_of(host) for host in THREE} == {version}
+            load.progress()
+            a_lease_expires(world)
+            assert ttl_keys(client) == [(b"1", 3600)] * 6
+    verify(world, load.acknowledged)
+    assert "Traceback" not in world.journals()
+
+
 @pytest.mark.parametrize("opening", ["open_node_blocking", "open_store_blocking"])
 def test_store_goes_back_to_the_last_release_with_its_expiring_keys(tmp_path: Path, opening: str) -> None:
     def run_older(code: str) -> subprocess.CompletedProcess[str]:
