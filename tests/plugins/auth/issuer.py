@@ -17,7 +17,7 @@ from typing import Any
 
 import jwt
 
-from tests.plugins.auth.keys import key
+from tests.plugins.auth.keys import for_pyjwt, key
 from trimaran.hooks.auth import Bearer, Tokens
 
 #: The time of `Clock` when a test begins.
@@ -60,7 +60,7 @@ class Issuer:
         reported.update(more)
         headers = {"typ": typ} | ({} if kid is None else {"kid": kid})
         reported = {name: value for name, value in reported.items() if value is not None}
-        return jwt.encode(reported, key(self.method, number), self.method, headers)
+        return jwt.encode(reported, for_pyjwt(key(self.method, number), self.method), self.method, headers)
 
 
 @contextmanager

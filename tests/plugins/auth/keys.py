@@ -7,6 +7,7 @@ from pathlib import Path
 from threading import Lock
 from typing import Any
 
+import jwt
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, PublicFormat
 
@@ -33,6 +34,11 @@ def _key(method: str, number: int) -> Any:
 @cache
 def _rsa(number: int) -> rsa.RSAPrivateKey:
     return rsa.generate_private_key(65537, 2048)
+
+
+def for_pyjwt(material: Any, method: str) -> Any:
+    """Wrap a key for `jwt.encode` or `jwt.decode`. Newer releases deprecate raw keys, and the oldest accept nothing else."""
+    return jwt.Key.load(material, method) if hasattr(jwt, "Key") else material
 
 
 def private_pem(method: str, number: int = 0, form: PrivateFormat = PrivateFormat.PKCS8) -> bytes:

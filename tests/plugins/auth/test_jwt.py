@@ -29,7 +29,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from tests.plugins.auth.asking import asked
-from tests.plugins.auth.keys import key, key_files, private_pem, public_pem
+from tests.plugins.auth.keys import for_pyjwt, key, key_files, private_pem, public_pem
 from trimaran.hooks.auth import AuthError, Bearer
 from trimaran.hooks.loader import PluginError, make_options
 from trimaran_jwt import trimaran_auth
@@ -58,7 +58,7 @@ def by_another(
     claims: Mapping[str, Any], method: str = "EdDSA", number: int = 0, header: dict[str, Any] | None = None
 ) -> str:
     """A token signed by another program (PyJWT) with key `number`."""
-    return jwt.encode(dict(claims), key(method, number), method, headers=header)
+    return jwt.encode(dict(claims), for_pyjwt(key(method, number), method), method, headers=header)
 
 
 def b64(data: bytes) -> str:
@@ -87,7 +87,7 @@ def test_a_token_has_etcds_claims_and_its_issue_time(tmp_path: Path) -> None:
 @pytest.mark.parametrize("method", METHODS)
 def test_another_program_reads_a_token_with_the_public_key(method: str, tmp_path: Path) -> None:
     token = member(tmp_path, method).issue("zoë", 7)
-    public = key(method) if method.startswith("HS") else public_pem(method)
+    public = for_pyjwt(key(method) if method.startswith("HS") else public_pem(method), method)
     claims = jwt.decode(token, public, [method], options={"verify_exp": False, "verify_iat": False})
     assert claims["username"] == "zoë"
 
@@ -198,8 +198,8 @@ def test_a_valid_signature_with_the_wrong_alg_header_is_rejected(tmp_path: Path)
 
 @pytest.mark.parametrize("other", ["RS384", "RS512", "PS256"])
 def test_the_same_key_with_another_algorithm_is_rejected(other: str, tmp_path: Path) -> None:
-    token = jwt.encode(CLAIMS, key("RS256"), other)
-    assert member(tmp_path, other, ttl="1m").resolve(jwt.encode(CLAIMS, key(other), other)) is not None
+    token = jwt.encode(CLAIMS, for_pyjwt(key("RS256"), other), other)
+    assert member(tmp_path, other, ttl="1m").resolve(by_another(CLAIMS, other)) is not None
     assert member(tmp_path, "RS256").resolve(token) is None
 
 

@@ -5,7 +5,7 @@ import pytest
 import trio
 
 from tests.kernel.member.plain import PlainCall
-from tests.plugins.auth.keys import key_files
+from tests.plugins.auth.keys import for_pyjwt, key_files
 from tests.system.durability.nodes import QUIET, Waiting, settings
 from trimaran.api import errors
 from trimaran.api import messages as pb
@@ -96,7 +96,7 @@ def test_tokens_with_and_without_a_stamp_survive_a_restart(run, private_key):
     token = run("original", log_in_later)
     claims = jwt.decode(token, options={"verify_signature": False})
     del claims[STAMP]
-    earlier = jwt.encode(claims, private_key.read_bytes(), "EdDSA")
+    earlier = jwt.encode(claims, for_pyjwt(private_key.read_bytes(), "EdDSA"), "EdDSA")
 
     async def check(node, _client):
         return status_of(node, token), status_of(node, earlier)
