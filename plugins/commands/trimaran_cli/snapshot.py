@@ -112,7 +112,7 @@ def status(file: Path | S3Url, write_out: str, encryption_key_file: Path | None)
 @click.option(
     "--if-needed",
     is_flag=True,
-    help="Restore the current folder, unless the directory has a store, or the backup does not exist.",
+    help="Restore the backup's current folder, unless the directory has a store, or the backup does not exist.",
 )
 def restore(
     file: str,

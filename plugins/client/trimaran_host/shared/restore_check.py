@@ -44,7 +44,8 @@ async def require_current(plan: Plan, running: Terms, facts: Facts) -> None:
     except ArchiveError as error:
         problem = str(error)
     if currency is Currency.BEHIND:
-        raise not_restored(plan, "is behind its backup (if it is an older copy, move it away before the next start)")
+        advice = "if it is an older copy, and the backup exists, move it away before the next start"
+        raise not_restored(plan, f"is behind its backup ({advice})")
     if currency is Currency.UNKNOWN:
         finding = f"{plan.data_dir} is open without backup_restore, and cannot be compared with its backup ({problem})"
         # As at a start, a store that has owned or restored an archive does not depend on reaching it.
