@@ -6,7 +6,7 @@ import sys
 import pytest
 
 import trimaran
-from tests.compatibility.released.released_build import RELEASES, package_path, released_build
+from tests.compatibility.released.released_build import package_path, released_build
 from tests.servers import child_environment
 
 WORKER = """
@@ -21,7 +21,7 @@ with trimaran.connect_blocking(sys.argv[1]) as client, client.session() as sessi
 
 @pytest.mark.long
 def test_workers_of_two_releases_run_each_job_once_and_take_turns(tmp_path):
-    earlier = {"PYTHONPATH": package_path(released_build(tmp_path / "release", RELEASES[-1]))}
+    earlier = {"PYTHONPATH": package_path(released_build(tmp_path / "release", "74990f9"))}
     with trimaran.open_node_blocking(storage="memory", listen_client_urls=f"unix://{tmp_path}/s") as node:
         queue, command = node.work_queue("jobs"), [sys.executable, "-c", WORKER, *node.client_urls]
         node.txn(success=[trimaran.Put("done"), *(queue.enqueue_op(bytes([number])) for number in range(100))])

@@ -49,6 +49,10 @@ def cluster_versions(world: World) -> set[str]:
     return {told(world, host)["etcdcluster"] for host in THREE}
 
 
+def release_of(world: World, host: str) -> str:
+    return re.search(r"version ([\d.]+)", world.shell(f"ssh {host} trimaran --version"))[1]
+
+
 def a_lease_expires(world: World) -> None:
     """The leader logs that in the form of the cluster's version, and every member has to apply it."""
     client = world.client("m1")
@@ -119,9 +123,6 @@ def test_release_with_the_same_cluster_version_needs_no_downgrade_command(world:
     def install(package: str) -> None:
         world.run(PAGE, "upgrade", lambda block: re.sub(r"trimaran-[\d.]+", package, block))
 
-    def release_of(host: str) -> str:
-        return world.shell(f"ssh {host} trimaran --version").split()[2].rstrip(",")
-
     world.start()
     urls = [f"http://127.0.0.1:{world.ports[host][0]}" for host in THREE]
     with Load(world) as load, trimaran.connect_blocking(urls) as client:
@@ -130,7 +131,7 @@ def test_release_with_the_same_cluster_version_needs_no_downgrade_command(world:
         _one_goes_up_and_back(world, load, NEWER)
         for package, version in (("trimaran-0.4.0", trimaran.__version__), ("trimaran-0.2.0", "0.6.1")):
             install(package)
-            assert {release_of(host) for host in THREE} == {version}
+            assert {release_of(world, host) for host in THREE} == {version}
             load.progress()
             a_lease_expires(world)
             assert ttl_keys(client) == [(b"1", 3600)] * 6
@@ -167,7 +168,7 @@ def _one_goes_up_and_back(world: World, load: Load, older: str) -> None:
     world.client(world.leader()).move_leader(
         world.client("m1").status().header.member_id
     ) if world.leader() != "m1" else None
-    assert world.leader() == "m1"
+    assert (world.leader(), release_of(world, "m1")) == ("m1", trimaran.__version__)
     assert told(world, "m1") | {"storage": ""} == {"etcdserver": NEWER, "etcdcluster": older, "storage": ""}
     load.progress()
     with trimaran.connect_blocking(f"http://127.0.0.1:{world.ports['m1'][0]}") as client:
