@@ -87,7 +87,7 @@ async def _unless_taken(
 
 
 def _is_first(program: Program, name: bytes, lease: int) -> bool:
-    """Whether no other lease is ahead. The member may then respond before it learns that the call is cancelled."""
+    """Whether no other lease is ahead. The member may then respond just before the client gives up."""
     queue = program.world.programs.truth().final(name + b"/").values()
     return not queue or min(queue, key=lambda record: record.create_revision).lease == lease
 
@@ -103,7 +103,8 @@ async def _call(program: Program, sessions: Sessions, session: Session, name: by
     if not acquired:
         # A member that is down or cut off cannot delete the key.
         was_calm = calm_since_us == world.calm_since_us and (calm_since_us or began_us) + RECOVERY_US < began_us
-        may_have_succeeded = acquired.error is None and _is_first(program, name, session.lease_id)
+        was_abandoned = acquired.error is None or isinstance(acquired.error, DeadlineExceeded)
+        may_have_succeeded = was_abandoned and _is_first(program, name, session.lease_id)
         use.has_failed = True
         use.may_leave_key |= may_have_succeeded or not was_calm
         return False

@@ -32,7 +32,7 @@ class Use:
     has_failed: bool = False
     #: A write got no response, so it may still be applied.
     had_trouble: bool = False
-    #: A call of a service failed while its member may have been down or cut off, or was cancelled as it succeeded.
+    #: A call of a service failed while its member may have been down or cut off, or was abandoned as it succeeded.
     may_leave_key: bool = False
 
 
