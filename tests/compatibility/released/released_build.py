@@ -11,7 +11,18 @@ from tests.build import REPOSITORY, import_dirs
 from tests.servers import require_tool
 
 #: The commit of each release, oldest first. CHANGELOG.md has their versions.
-RELEASES = ["81089b5", "5aff342", "401bb02", "8697483", "43178cb", "e6e00c6", "2e27791", "150a9ec", "74990f9"]
+RELEASES = [
+    "81089b5",
+    "5aff342",
+    "401bb02",
+    "8697483",
+    "43178cb",
+    "e6e00c6",
+    "2e27791",
+    "150a9ec",
+    "74990f9",
+    "f73f774",
+]
 #: The releases before 0.6 had no periodic or delayed jobs.
 WITHOUT_SHARED_SAMPLE = RELEASES[: RELEASES.index("2e27791") + 1]
 #: Those before 0.7 had no claims, directory IDs or recorded protections.
