@@ -1,6 +1,8 @@
 """The quick start's service for Django. In this folder: gunicorn wsgi --workers 3 --threads 8 --graceful-timeout 5"""
 
 import json
+import time
+from contextlib import suppress
 from dataclasses import dataclass
 
 from django.http import HttpResponse, StreamingHttpResponse
@@ -53,16 +55,17 @@ def events(request):
 
 
 def stream(seen):
-    """Each stream occupies a thread, until a write shows that its browser has left."""
-    yield f"id: {seen}\n\n"
+    """Each stream occupies a thread. When it ends, the browser reconnects with its last ID."""
+    end = time.monotonic() + 2  # well within the server's grace period
+    yield f"id: {seen}\nretry: 250\n\n"
     try:
         with store.watch_prefix("shipped/", start_revision=seen + 1, deletes=False) as watch:
-            while True:
-                try:
-                    kv = watch.next(5).kv
+            watch.request_progress()  # keeps the last ID recent while nothing is shipped
+            with suppress(TimeoutError):
+                while (left_s := end - time.monotonic()) > 0:
+                    kv = watch.next(left_s).kv
                     yield f"id: {kv.mod_revision}\ndata: {kv.value.decode()}\n\n"
-                except TimeoutError:
-                    yield ": idle\n\n"
+            yield f"id: {watch.next_revision - 1}\n\n"
     except trimaran.errors.WatchCompacted:
         yield "id: 0\nevent: missed\ndata:\n\n"
 

@@ -1,6 +1,8 @@
+import asyncio
 import json
 import os
-from contextlib import asynccontextmanager
+import time
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
 
@@ -60,11 +62,16 @@ async def events(request: Request, last_event_id: int = Header(0, ge=0)):
     seen = min(last_event_id or now, now)  # after a restore, a browser may be ahead
 
     async def stream():
-        yield f"id: {seen}\n\n"
+        end = time.monotonic() + 2  # well within the server's grace period
+        yield f"id: {seen}\nretry: 250\n\n"
         try:
             async with store.watch_prefix("shipped/", start_revision=seen + 1, deletes=False) as watch:
-                async for event in watch:
-                    yield f"id: {event.kv.mod_revision}\ndata: {event.kv.value.decode()}\n\n"
+                await watch.request_progress()  # keeps the last ID recent while nothing is shipped
+                with suppress(TimeoutError):
+                    while (left_s := end - time.monotonic()) > 0:
+                        kv = (await asyncio.wait_for(anext(watch), left_s)).kv
+                        yield f"id: {kv.mod_revision}\ndata: {kv.value.decode()}\n\n"
+                yield f"id: {watch.next_revision - 1}\n\n"
         except trimaran.errors.WatchCompacted:
             yield "id: 0\nevent: missed\ndata:\n\n"
 

@@ -1,5 +1,6 @@
 """The commands of docs/quickstart.md, and ways to observe its service."""
 
+import json
 import re
 import subprocess
 import sys
@@ -42,6 +43,34 @@ def ready(http):
 
     until(responds)
     return http
+
+
+class EventSource:
+    """Reads /events as a browser does (HTML standard, "Interpreting an event stream").
+
+    Attributes:
+        items: the data of each event, or its type if it has one.
+    """
+
+    def __init__(self):
+        self.last_id, self.items = "1", []
+
+    def read(self, url):
+        """Read one stream to its end. Raises httpx.TransportError if it is cut off, or silent for a minute."""
+        headers, fields = {"Last-Event-ID": self.last_id}, {}
+        with httpx.stream("GET", url.join("/events"), headers=headers, timeout=60, trust_env=False) as response:
+            for line in response.raise_for_status().iter_lines():
+                if line:
+                    name, _, value = line.partition(":")
+                    fields[name] = value.removeprefix(" ")
+                else:
+                    self._dispatch(fields)
+                    fields = {}
+
+    def _dispatch(self, fields):
+        self.last_id = fields.get("id", self.last_id)
+        if "data" in fields:
+            self.items.append(fields.get("event") or json.loads(fields["data"]))
 
 
 def every_version(store):

@@ -23,6 +23,7 @@ from tests.project.examples.quickstart import (
     RESTORE,
     SERVERS,
     USE,
+    EventSource,
     every_version,
     ready,
     serving,
@@ -42,9 +43,9 @@ def folder(request, tmp_path):
 
 
 def shipped(http, number):
-    with ready(http).stream("GET", "/events", headers={"Last-Event-ID": "1"}) as events:
-        items = (line.removeprefix("data: ").strip('"') for line in events.iter_lines() if line.startswith("data:"))
-        return [next(items) for _ in range(number)]
+    source, url = EventSource(), ready(http).base_url
+    until(lambda: source.read(url) or len(source.items) >= number)
+    return source.items
 
 
 @pytest.mark.long
