@@ -15,6 +15,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from enum import IntEnum
 from types import MappingProxyType
+from typing import Final
 
 from trimaran.api.advice import AdvisedText
 from trimaran.api.gotext import quote
@@ -578,6 +579,10 @@ class NotRecording(StatusError):
 
     def __reduce__(self) -> tuple[object, ...]:
         return NotRecording, (self.text,)
+
+
+#: Begins the error of a member that accepts no writes until its operator acts. Its status has the same text.
+WRITES_REFUSED: Final = "trimaran: writes are refused: "
 
 
 class WritesPaused(StatusError):

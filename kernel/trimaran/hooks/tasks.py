@@ -62,7 +62,8 @@ class TaskPlugin:
     `open` is called once for each member, before its data directory is opened, and by `trimaran config show`. It should
     only check the options: the task itself creates files and connections. With `reads_log`, the member keeps its recent
     log entries and serves them to administrators, as continuous backup requires. The task itself needs no stored role to
-    read them. If it has an async method `at_stop(client, is_leader)`, every member runs that for up to 10 s when it stops.
+    read them. If it has an async method `at_stop(client, is_leader)`, every member runs that when it stops: for up to
+    10 s, or for the task's attribute `at_stop_s`.
     """
 
     name: str

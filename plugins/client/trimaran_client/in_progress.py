@@ -48,6 +48,7 @@ class InProgress:
     def __init__(self) -> None:
         self.work: dict[object, Work] = {}
         self._waited_s, self._exiting_until = 0.0, -inf
+        self._delayed_until = -inf
 
     def all(self) -> list[Work]:
         return list(self.work.copy().values())
@@ -61,6 +62,14 @@ class InProgress:
     def waited_s(self) -> float:
         """How much of each limit the exit has used up."""
         return self._waited_s if self.is_exiting else 0.0
+
+    def delay_exit(self, limit_s: float) -> None:
+        """Record that a store needs up to this long to close. If the program exits meanwhile, it waits for that."""
+        self._delayed_until = SYSTEM.monotonic() + limit_s
+
+    @property
+    def delay_s(self) -> float:
+        return max(self._delayed_until - SYSTEM.monotonic(), 0.0)
 
     def wait_at_exit(self) -> None:
         self._exiting_until = inf

@@ -25,7 +25,7 @@ import trimaran
 from trimaran.failures import StartupError, failures_of
 from trimaran.hooks.loader import Plugins
 from trimaran.node import ConfigError, NodeConfig
-from trimaran_backup.launcher import Launcher
+from trimaran_backup.launcher import FIRST_SNAPSHOT_S, Launcher
 from trimaran_client.file_locks import LockFile
 from trimaran_host.closed_store import guest_settings
 from trimaran_host.ports import record_ports
@@ -141,6 +141,7 @@ class _Host:
         #: A client closes a connection just before it leaves, and so does a successor before it takes over.
         self._disconnected = threading.Event()
         self._pause_s_max = POLL_S
+        self._is_saving = False
         self._watcher = Participant(run, terms, self.lock.fileno())
 
     async def run(self, resolved: Resolved) -> None:
@@ -171,7 +172,9 @@ class _Host:
             was_member = has_other_members(resolved.config)
             self._watcher.is_member = lambda: was_member
         serving = trio.CancelScope()
-        launcher = Launcher(serving.cancel, swaps=True, is_handing_over=lambda: bool(run.observe_locks().clients))
+        launcher = Launcher(
+            serving.cancel, swaps=True, is_handing_over=self._is_handing_over, on_long_stop=self._on_long_stop
+        )
         async with run_node(None, log, lambda: resolved, launcher) as node:
             self._until_stop = serving
             self._watcher.is_member = lambda: may_linger and not is_alone(node)
@@ -188,6 +191,17 @@ class _Host:
                     await wait_for_rollback(run, node, terms)
                 await finish_downgrade(node)
                 await drain_all(node.frontends)
+
+    def _is_handing_over(self) -> bool:
+        facts = self._run.observe_locks()
+        return bool(facts.clients) or facts.has_next
+
+    def _on_long_stop(self) -> None:
+        self._is_saving = True
+        try:
+            self._saving_lock = self._run.try_lock(self._run.saving_lock)  # until the process exits
+        except (OSError, StartupError) as error:
+            _LOG.warning("the last client may not wait for the backup: %s", error)
 
     async def _stop_on_signal(self) -> None:
         with trio.open_signal_receiver(signal.SIGINT, signal.SIGTERM) as signals:
@@ -210,7 +224,8 @@ class _Host:
         _LOG.info("stopping: %s", "it is no longer needed" if step is Step.EXIT else "its lock was replaced or removed")
         os.kill(os.getpid(), signal.SIGTERM)
         time.sleep(_STOP_S)
-        _LOG.error("the node has not stopped within %g s", _STOP_S)
+        time.sleep(extra_s := FIRST_SNAPSHOT_S if self._is_saving else 0.0)
+        _LOG.error("the node has not stopped within %g s", _STOP_S + extra_s)
         os._exit(1)
 
     def _pause(self, pause_s: float) -> float:

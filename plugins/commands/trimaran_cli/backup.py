@@ -12,9 +12,11 @@ import click
 from trimaran.hooks.storage import StorageError
 from trimaran.node import NodeConfig
 from trimaran_backup.catalog import Catalog, Finding, Target, catalogs, is_archive
-from trimaran_backup.destination import listing
+from trimaran_backup.claims import Root
+from trimaran_backup.destination import Destination, listing
 from trimaran_backup.errors import ArchiveError, MixedHistoriesError
 from trimaran_backup.inspection import Inspector
+from trimaran_backup.latest import latest_folder
 from trimaran_backup.names import ArchiveFile
 from trimaran_backup.recovery import RestoredPoint, restore_by_hand
 from trimaran_backup.urls import open_destination
@@ -42,22 +44,26 @@ def backup() -> None:
 def status(url: str, write_out: str, verify: bool, encryption_key_file: Path | None) -> None:
     """Show the revisions and times that the archive at URL can restore. URL is the cluster's --backup-url.
 
-    Needs no running cluster. Fails if the latest point of the newest or the last updated folder lacks a file; with
-    --verify, also if any file is damaged, or if a restore of that point would refuse the key file.
+    Needs no running cluster. Fails if the latest point of the current, the newest or the last updated folder lacks a
+    file; with --verify, also if any file is damaged, or if a restore of that point would refuse the key file.
     """
     try:
-        listed = catalogs(open_destination(url), time.time)
+        archive = open_destination(url)
+        listed = catalogs(archive, time.time)
+        current = _current_folder(archive, listed)
         found, problems = _verified(listed, keyring_of(encryption_key_file)) if verify else (listed, [])
         if write_out == "json":
-            click.echo(json.dumps([_fields(catalog) for catalog in found]))
+            click.echo(json.dumps([_fields(each) | {"current": str(each.folder) == current} for each in found]))
         else:
-            click.echo("\n".join(line for catalog in found for line in _lines(catalog)))
+            click.echo("\n".join(line for catalog in found for line in _lines(catalog, current)))
         if problems:
             raise ArchiveError("\n".join(problems))
         # A member that cannot read the newest folder continues an older one.
         now = time.time()
         last_updated = min(reversed(found), key=lambda each: abs(now - each.tip.second) if each.tip else now)
-        for catalog in dict.fromkeys((found[-1], last_updated)):
+        for catalog in dict.fromkeys(
+            (found[-1], last_updated, *(each for each in found if str(each.folder) == current))
+        ):
             plan = catalog.plan(Target())
             if verify and encryption_key_file and not all(file.key_id for file in (plan.snapshot, *plan.changes)):
                 raise ArchiveError(
@@ -68,11 +74,27 @@ def status(url: str, write_out: str, verify: bool, encryption_key_file: Path | N
         raise click.ClickException(str(error)) from error
 
 
+def _current_folder(archive: Destination, listed: list[Catalog]) -> str:
+    """The URL of the folder that an automatic restore takes; "" if there is none, or if the URL names a single folder."""
+    known = {str(each.folder): each for each in listed}
+    try:
+        latest = latest_folder(
+            archive,
+            Root(listing(archive)),
+            lambda _: None,
+            read=lambda each: known.get(str(each)) or Catalog.read(each),
+        )
+    except ArchiveError as error:
+        click.echo(f"warning: no folder is current: {error}", err=True)
+        return ""
+    return str(latest.folder) if latest and latest.folder_id else ""
+
+
 def _key_ids(catalog: Catalog) -> list[str]:
     return sorted({file.key_id for file in catalog.files} - {""})
 
 
-def _lines(catalog: Catalog) -> list[str]:
+def _lines(catalog: Catalog, current: str) -> list[str]:
     lines = [str(catalog.folder)]
     for number, each in enumerate(catalog.ranges):
         if number:
@@ -88,6 +110,8 @@ def _lines(catalog: Catalog) -> list[str]:
         lines.append(f"  last updated {format_time(catalog.tip.second)}, {age}")
     if key_ids := _key_ids(catalog):
         lines.append(f"  encryption keys: {', '.join(key_ids)}")
+    if str(catalog.folder) == current:
+        lines.append("  current: an automatic restore takes this folder")
     return lines
 
 

@@ -15,7 +15,7 @@ from urllib.parse import urlsplit
 from trimaran.failures import StartupError
 from trimaran.hooks.activity import Activity
 from trimaran.hooks.loader import Plugins
-from trimaran.node import NodeConfig, encrypting_wrappers, has_plain_backup, plugin_inventory
+from trimaran.node import NodeConfig, WriteGate, encrypting_wrappers, has_plain_backup, plugin_inventory
 from trimaran_diagnostics.member_files import summarize
 from trimaran_support.tls_files import TlsFileError, read_file
 
@@ -92,6 +92,7 @@ def describe_plugins(config: NodeConfig) -> dict[str, Any] | None:
 def describe(activity: Activity, history: CounterHistory | None = None) -> dict[str, Any]:
     """JSON values, without secrets."""
     config, families = activity.config, activity.metrics()
+    gate = config.write_gate or WriteGate()
     # The metric has one observation for each heartbeat interval since the member started.
     ticks = sum(
         value for name, _, value in metric_lines(families, {"trimaran_loop_lateness_seconds"}) if "_count" in name
@@ -108,6 +109,8 @@ def describe(activity: Activity, history: CounterHistory | None = None) -> dict[
         "listeners": [*_client_listeners(activity), *_peer_listeners(activity)],
         "certificates": certificates(activity),
         "files": summarize(config),
+        "refusal": gate.reason if gate.is_refusing else "",
+        "pause": "" if gate.is_refusing else gate.reason,
     }
 
 

@@ -19,7 +19,7 @@ from trimaran.node import NodeConfig
 from trimaran_settings import syntax
 from trimaran_settings.build import complete
 from trimaran_settings.declared import anchored, each_path
-from trimaran_settings.model import SETTINGS
+from trimaran_settings.model import BACKUP, SETTINGS
 from trimaran_settings.plugin_options import (
     PluginOptions,
     each_option,
@@ -29,7 +29,7 @@ from trimaran_settings.plugin_options import (
     with_order_options,
 )
 from trimaran_settings.selection import selected_declaration
-from trimaran_support.locations import expand_home, joined, path_mistake
+from trimaran_support.locations import expand_home, joined, path_mistake, without_links
 
 #: Settings, and options of frontends.
 _LISTEN_URLS: Final = ("listen_client_urls", "listen_client_http_urls", "listen_metrics_urls", "listen_urls")
@@ -40,7 +40,9 @@ def with_absolute_paths(given: Mapping[str, Any], config: NodeConfig) -> dict[st
     """Make the paths absolute in `given`: the keywords behind `config`, with `plugin_options` and without a file."""
     values, found = complete(given), dict(given)
     for name in filter(values.get, given):
-        if name == "backup_url" or SETTINGS[name].syntax in (syntax.FILE, syntax.DIRECTORY):
+        if name == "backup_url":
+            found[name] = _backup_url(values[name])
+        elif SETTINGS[name].syntax in (syntax.FILE, syntax.DIRECTORY):
             found[name] = _absolute(values[name])
         elif name in _LISTEN_URLS:
             found[name] = _sockets(values[name])
@@ -87,6 +89,8 @@ def absolute_options(tables: PluginOptions, config: NodeConfig, plugins: Plugins
             urls = [each.strip() for each in value.split(",")] if isinstance(value, str) and "unix" in value else value
             return _sockets(urls)
         with suppress(PluginError, FileNotFoundError):  # opening the plugin reports its errors
+            if (table, name) == (BACKUP, "url") and isinstance(value, str | Path):
+                return _backup_url(value)
             is_relative = each_path(value, [], _absolute) != value or "," in str(value)
             plugin = is_relative and selected_declaration(config, plugins, table)
             if field := option_fields(getattr(plugin, "options_type", None)).get(name):
@@ -101,6 +105,12 @@ def _sockets(urls: Any) -> Any:
         return type(urls)(map(_sockets, urls))
     scheme, _, path = str(urls).partition("://")
     return f"{scheme}://{_absolute(path)}" if scheme in ("unix", "unixs") else urls
+
+
+def _backup_url(url: str | Path) -> str:
+    """Like the data directory, a backup outlives the links that lead to it, such as those in an old release's folder."""
+    text = _absolute(url)
+    return without_links(text) if os.path.isabs(text) and not path_mistake(text) else text
 
 
 def _absolute(location: str | Path) -> str:

@@ -93,20 +93,24 @@ class Report(NamedTuple):
 
 
 class Witness(NamedTuple):
-    """What shows that an archive is this cluster's. It `knows_point` if its log or its record of times has the query's point."""
+    """What shows that an archive is this cluster's, and how much a snapshot would add to it.
+
+    It `knows_point` if its log or its record of times has the query's point.
+    """
 
     knows_point: bool
     has_random_id: bool
+    state_bytes: int
     incarnations: list[int]
 
     def encode(self) -> bytes:
-        return bytes([self.knows_point, self.has_random_id]) + b"".join(each.to_bytes(8) for each in self.incarnations)
+        numbers = (self.state_bytes, *self.incarnations)
+        return bytes([self.knows_point, self.has_random_id]) + b"".join(each.to_bytes(8) for each in numbers)
 
     @staticmethod
     def decode(data: bytes) -> Witness:
-        return Witness(
-            bool(data[0]), bool(data[1]), [int.from_bytes(data[at : at + 8]) for at in range(2, len(data), 8)]
-        )
+        state_bytes, *incarnations = (int.from_bytes(data[at : at + 8]) for at in range(2, len(data), 8))
+        return Witness(bool(data[0]), bool(data[1]), state_bytes, incarnations)
 
 
 def encode_entries(entries: Iterable[Entry]) -> bytes:

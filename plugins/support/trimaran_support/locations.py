@@ -7,9 +7,11 @@ from __future__ import annotations
 
 import os
 import re
+import threading
 from pathlib import PurePath
 from typing import Final
 
+_RESOLVE_S: Final = 2.0
 _QUOTES: Final = "\"'`\u2018\u2019\u201c\u201d\u201e\u00ab\u00bb"
 _SCHEME: Final = re.compile(r"([a-z][a-z0-9+.-]*)://", re.IGNORECASE)
 #: Such as s3:/bucket, s3//bucket, s3;//bucket, url=s3://bucket and user@host:/path.
@@ -69,3 +71,22 @@ def joined(directory: str, path: str) -> str:
     while parts[:1] == ("..",) and os.path.isabs(directory):
         directory, parts = os.path.dirname(directory), parts[1:]
     return os.path.join(directory, *parts)
+
+
+def without_links(path: str) -> str:
+    """Resolve the links in an absolute path, so that it stays valid if one of them is deleted.
+
+    A dangling link stays: it may lead to a volume that is not mounted, whose directory must not be created elsewhere.
+    A file system that hangs, such as a dead NFS mount, delays the caller only briefly, and then the path is unchanged.
+    """
+    results = [path]
+
+    def resolve() -> None:
+        whole = PurePath(path)
+        existing = next((each for each in (whole, *whole.parents) if os.path.exists(each)), whole)
+        results.append(str(PurePath(os.path.realpath(existing), whole.relative_to(existing))))
+
+    thread = threading.Thread(target=resolve, name="trimaran-links", daemon=True)
+    thread.start()
+    thread.join(_RESOLVE_S)
+    return results[-1]

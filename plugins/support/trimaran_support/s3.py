@@ -13,9 +13,10 @@ import re
 import secrets
 import threading
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, closing, contextmanager
+from contextlib import AbstractContextManager, closing, contextmanager, suppress
+from datetime import datetime
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 from trimaran_support.s3_url import BACKUP_NAME, S3Error, S3Url
 
@@ -31,16 +32,29 @@ def new_client(silence_s: float | None = None) -> Any:
     """The endpoint and the credentials come from boto3's usual sources. Raises S3Error."""
     try:
         import boto3
+        import botocore.session
         from botocore.config import Config
     except ImportError as error:
         raise S3Error(f"s3:// URLs need boto3 ({error}): install the extra s3; see docs/installing.md") from error
     with reported("configure the S3 client"):
+        core = botocore.session.get_session()
+        core.get_component("response_parser_factory").set_parser_defaults(timestamp_parser=_parse_timestamp)
         # boto3 itself reads only AWS_DEFAULT_REGION. As in the AWS CLI, AWS_REGION overrides that.
-        session = boto3.Session(region_name=os.environ.get("AWS_REGION") or None)
+        session = boto3.Session(region_name=os.environ.get("AWS_REGION") or None, botocore_session=core)
         silence_s = silence_s or _SILENCE_S
         return session.client(
             "s3", config=Config(connect_timeout=silence_s, read_timeout=silence_s, tcp_keepalive=True)
         )
+
+
+def _parse_timestamp(value: object) -> datetime:
+    """Botocore's general parser would take more than half of the time of a listing, which has a date for each object."""
+    if isinstance(value, str) and value.endswith("Z"):
+        with suppress(ValueError):
+            return datetime.fromisoformat(value)
+    from botocore.utils import parse_timestamp
+
+    return cast(datetime, parse_timestamp(value))
 
 
 class S3Store:

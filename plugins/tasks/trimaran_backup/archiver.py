@@ -18,7 +18,8 @@ from trimaran.hooks.tasks import Family, TaskOptions, counter, gauge
 from trimaran_backup import keeper
 from trimaran_backup.changes import Changes
 from trimaran_backup.errors import ArchiveError
-from trimaran_backup.launcher import Launcher
+from trimaran_backup.first_snapshot import patience
+from trimaran_backup.launcher import FIRST_SNAPSHOT_S, Launcher
 from trimaran_backup.options import BackupOptions
 from trimaran_backup.ownership import Ownership
 from trimaran_backup.reviews import Reviews, record_ages
@@ -29,7 +30,7 @@ from trimaran_support.journal import Point
 
 T = TypeVar("T")
 
-#: How long the end of a run waits for its last upload, and how long `at_stop` may take (hooks/tasks.py).
+#: How long the end of a run waits for its last upload, and how long `at_stop` usually may take.
 FLUSH_S = 2.0
 STOP_S = 10.0
 RETRY_PAUSES_S: Sequence[float] = (0.5, 1.0, 2.0, 4.0)
@@ -61,6 +62,7 @@ class Archiver:
         self._launcher = launcher or Launcher()
         self._memory = Memory()
         self._run: Run | None = None
+        self.at_stop_s = STOP_S + (FIRST_SNAPSHOT_S if self._options.restore else 0.0)
 
     def _keyring(self) -> Keyring | None:
         if self._keys is None and self._store_key_file is not None:  # the store has checked this file at startup
@@ -102,16 +104,17 @@ class Archiver:
         run = self._new_run(client)
         changes = Changes(run)
 
-        async def complete() -> Position:
-            await Reviews(run).complete(resumed := await changes.resume())
+        async def complete(on_first_snapshot: Callable[[], None]) -> Position:
+            await Reviews(run).complete(resumed := await changes.resume(), on_first_snapshot)
             return resumed
 
         ends_at, needs_review, position = trio.current_time() + STOP_S, False, None
-        with self._last_attempt(STOP_S):
+        with self._last_attempt(STOP_S) as limit:
             position = await self._patiently(changes.flush)
             if is_leader:
                 if position is None or position.folder_id != self._memory.complete_id:
-                    position = await self._patiently(complete)
+                    async with patience(run, limit, STOP_S) as on_first_snapshot:
+                        position = await self._patiently(partial(complete, on_first_snapshot))
                 await record_ages(run, position.folder)
                 needs_review = not self._memory.is_reviewed
                 await self._close(run, position)
@@ -147,16 +150,17 @@ class Archiver:
         limit_s: float,
         event: str = "backup_not_flushed",
         next_step: str = "keep the data directory: its next start, or the next leader, archives the rest",
-    ) -> Iterator[None]:
-        problem = f"it took more than {limit_s:g} s"
-        with trio.move_on_after(limit_s) as scope:
+    ) -> Iterator[trio.CancelScope]:
+        began, problem = trio.current_time(), ""
+        with trio.move_on_at(began + limit_s) as scope:
             scope.shield = True
             try:
-                yield
+                yield scope
             except (ArchiveError, StorageError, ApiError) as error:
                 problem = str(error)
             else:
                 return
+        problem = problem or f"it took more than {round(scope.deadline - began, 1):g} s"
         self._log.warning(event, error=problem, next_step=next_step)
 
     def metrics(self) -> Sequence[Family]:

@@ -10,6 +10,7 @@ from bisect import bisect_left
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import NamedTuple
 
+from trimaran_backup.claims import Root
 from trimaran_backup.clocks import Doubt, candidates, find_doubts, merged
 from trimaran_backup.destination import Destination, listing
 from trimaran_backup.errors import ArchiveError, MixedHistoriesError
@@ -190,24 +191,24 @@ def _parsed(names: Iterable[str]) -> list[ArchiveFile]:
     return list(filter(None, map(ArchiveFile.parse, names)))
 
 
-def folder_names(names: Iterable[str]) -> list[FolderName]:
-    """Parse the folders among these names, oldest first."""
-    return sorted(filter(None, map(FolderName.parse, names)))
-
-
 def is_archive(names: Iterable[str]) -> bool:
     return any(FolderName.parse(name) or ArchiveFile.parse(name) for name in names)
 
 
 def catalogs(destination: Destination, clock: Clock | None = None) -> list[Catalog]:
     """The catalog of each folder in the destination, which may be one itself, oldest first. Blocks. Raises ArchiveError."""
-    names = listing(destination)
-    if not is_archive(names):
+    root = Root(listing(destination))
+    found = [Catalog.read(destination, clock)] if _parsed(root.names) else []
+    for name in root.folders.values():
+        catalog = Catalog.read(destination.folder(str(name)), clock)
+        # A versioned bucket may still list a folder that was deleted. If a note names it, its files are missing.
+        if catalog.tip or root.notes_of(name.id) or listing(catalog.folder):
+            found.append(catalog)
+    if not found:
         raise ArchiveError(
             f"{destination} has no continuous backup: pass the cluster's --backup-url, or a folder in it"
         )
-    folders = [destination] * bool(_parsed(names)) + [destination.folder(str(each)) for each in folder_names(names)]
-    return [Catalog.read(folder, clock) for folder in folders]
+    return found
 
 
 def only_catalog(destination: Destination, clock: Clock | None = None) -> Catalog:

@@ -217,6 +217,8 @@ class Changes:
                 run.needs_review()
             raise
         run.memory.begun = None
+        if entries:
+            run.count_file()
         return key_id
 
     def _beat(self) -> int:

@@ -13,8 +13,7 @@ import re
 from collections.abc import Collection
 from typing import Final, NamedTuple
 
-from trimaran_backup.catalog import folder_names
-from trimaran_backup.names import FolderName
+from trimaran_backup.names import FolderName, folder_names
 from trimaran_backup.origins import restores
 
 _CLAIM: Final = re.compile(r"claim-(\d{1,12})-([0-9a-f]{8})", re.ASCII)

@@ -23,6 +23,7 @@ from trimaran.disk.listing import is_system_file
 from trimaran.disk.paced import SYNC_BYTES
 from trimaran.disk.space import RESERVE_BYTES
 from trimaran_backup.errors import ArchiveError, ForbiddenError, UnusableError
+from trimaran_support.locations import without_links
 
 _PART_PREFIX: Final = ".part-"
 #: A partial file that has not changed for this long was left by a crash.
@@ -39,7 +40,7 @@ class Directory:
 
     @staticmethod
     def parse(text: str) -> Directory:
-        return Directory(Path(os.path.expanduser(text)).absolute())
+        return Directory(Path(without_links(str(Path(os.path.expanduser(text)).absolute()))))
 
     def __str__(self) -> str:
         return os.path.join(self._path, "")

@@ -26,14 +26,20 @@ def after_swap(config: NodeConfig, log: Logger) -> None:
 
 
 def without_restore(config: NodeConfig) -> NodeConfig:
-    """Keep a standby's writes blocked when a process without `backup_restore` starts its host. Raises StorageError."""
+    """Keep a standby's writes blocked when a process without `backup_restore` starts its host. Raises StorageError.
+
+    Once its clients have left, it becomes an ordinary store. It then counts as a copy by hand, which never claims.
+    """
     tenure, gate = read_tenure(config.data_dir), WriteGate()
     if tenure is None or not (tenure.has_given_up or tenure.state in (State.STANDBY, State.DISPLACED)):
         return config
     if not config.has_earlier_clients:
         if tenure.state is not State.DISPLACED:
             state = State.CANDIDATE if tenure.state is State.STANDBY else tenure.state
-            write_tenure(config.data_dir, tenure._replace(state=state, has_given_up=False))
+            write_tenure(
+                config.data_dir,
+                tenure._replace(state=state, has_given_up=False, is_yielding=False, has_heard_owner=True),
+            )
         return config
     reason = "another store owns its backup, and this host has no backup_restore. Stop all processes that have it open"
     gate.pause(reason) if tenure.state is State.STANDBY and not tenure.has_given_up else gate.refuse(reason)

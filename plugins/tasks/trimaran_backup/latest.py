@@ -22,13 +22,26 @@ from trimaran_support.journal import Point
 _FIRST_SNAPSHOT_S = 600
 
 
-class FolderInfo(NamedTuple):
+class _Candidate(NamedTuple):
     folder: Destination
     #: Empty if the URL names the folder itself.
     folder_id: str = ""
     origin: Origin | None = None
-    #: For the chosen folder: where it ends, and up to which revision it has each of the others.
-    tip: Point = Point(0, 0, 0, 0)
+
+
+class LatestFolder(NamedTuple):
+    """The folder that an automatic restore takes.
+
+    Attributes:
+        catalog: from the listing that chose it. Restore from this, because another listing may take many requests.
+        contained: up to which revision it has each of the other folders, by their IDs.
+    """
+
+    folder: Destination
+    folder_id: str
+    origin: Origin | None
+    catalog: Catalog
+    tip: Point
     contained: Mapping[str, int] = {}
 
     def contains(self, folder_id: str, revision: int) -> bool:
@@ -41,23 +54,32 @@ class FolderInfo(NamedTuple):
 
 
 def latest_folder(
-    destination: Destination, root: Root, warn: Callable[[str], None], own_id: str = ""
-) -> FolderInfo | None:
-    """Choose the folder to restore, other than `own_id`; None if nothing was archived.
+    destination: Destination,
+    root: Root,
+    warn: Callable[[str], None],
+    own_id: str = "",
+    *,
+    may_wait: bool = False,
+    read: Callable[[Destination], Catalog] = Catalog.read,
+) -> LatestFolder | None:
+    """Choose the folder to restore, other than `own_id`; None if no folder is current.
 
     A member that is killed just after its start leaves a folder without a snapshot. That is skipped: like the writes
-    after the last upload, its writes could never be restored.
+    after the last upload, its writes could never be restored. A caller that `may_wait` becomes a standby, and looks
+    again later. So for it, an owner that is about to save its first snapshot has lost nothing.
+    A caller that has listed the folders already passes `read`.
     """
-    infos = [FolderInfo(destination)] if any(map(ArchiveFile.parse, root.names)) else []
+    infos = [_Candidate(destination)] if any(map(ArchiveFile.parse, root.names)) else []
     infos += [_info_of(destination, root, each) for each in root.candidates() if each.id != own_id]
     found, revision, skipped = None, 1, []
     while infos and found is None:
-        catalog = Catalog.read((info := infos.pop()).folder)
+        catalog = read((info := infos.pop()).folder)
         if catalog.tip is None or not catalog.has_snapshot:
-            if not (catalog.tip and info.origin and catalog.tip.revision == info.origin.revision):
+            is_unchanged = catalog.tip and info.origin and catalog.tip.revision == info.origin.revision
+            if not (is_unchanged or (may_wait and _is_starting(root, info, catalog))):
                 skipped.append(catalog)
         elif root.claim_of(info.folder_id) or _is_latest(info, catalog.tip, infos, warn):
-            found, revision = info._replace(tip=catalog.tip), catalog.tip.revision
+            found, revision = LatestFolder(*info, catalog, catalog.tip), catalog.tip.revision
     for each in skipped:
         if each.tip.revision != revision if each.tip else HEAD in listing(each.folder) and not read_head(each.folder):
             problem = f"{each.folder} has the newest writes, but no full snapshot"
@@ -71,20 +93,27 @@ def latest_folder(
     return found._replace(contained={each.id: shared for each, shared in contained.items()})
 
 
-def starting_owner(destination: Destination, root: Root) -> str:
-    """The ID of the owner's folder if that may be about to get its first snapshot. A standby looks at it again later."""
-    for claim in root.claims[-1:]:
-        folder = root.folders.get(claim.folder_id)
-        if folder and claim not in root.closed:
-            catalog = Catalog.read(destination.folder(str(folder)))
-            if catalog.tip is None or _was_just_begun(catalog):
-                return folder.id
-    return ""
+def require_no_backup_aside(destination: Destination, root: Root) -> None:
+    """Raises if a folder that is not current can be restored. Call this before a store starts empty."""
+    for name in reversed(root.folders.values()):
+        folder = destination.folder(str(name))
+        if root.is_aside(name.id) and Catalog.read(folder).has_snapshot:
+            raise ArchiveError(
+                f"no folder of {destination} is current, but {folder} has a backup: restore that folder with "
+                "`trimaran snapshot restore`, or move it away to start empty"
+            )
 
 
-def _info_of(destination: Destination, root: Root, folder_name: FolderName) -> FolderInfo:
+def _is_starting(root: Root, info: _Candidate, catalog: Catalog) -> bool:
+    """Whether a folder is the owner's, and may be about to get its first snapshot."""
+    claim = root.claim_of(info.folder_id)
+    is_owner = claim in root.claims[-1:] and claim not in root.closed
+    return is_owner and (catalog.tip is None or _was_just_begun(catalog))
+
+
+def _info_of(destination: Destination, root: Root, folder_name: FolderName) -> _Candidate:
     record = root.restores.get(folder_name.cluster_id)
-    return FolderInfo(destination.folder(str(folder_name)), folder_name.id, record and record.origin)
+    return _Candidate(destination.folder(str(folder_name)), folder_name.id, record and record.origin)
 
 
 def _check_left_behind(
@@ -122,7 +151,7 @@ def _check_left_behind(
             warn(f"{info.folder} has writes of another store, which are not restored, but stay in that folder")
 
 
-def _is_latest(newer: FolderInfo, tip: Point, earlier: list[FolderInfo], warn: Callable[[str], None]) -> bool:
+def _is_latest(newer: _Candidate, tip: Point, earlier: list[_Candidate], warn: Callable[[str], None]) -> bool:
     """Whether a folder without a claim supersedes the earlier ones.
 
     Raises if an earlier folder with other writes has outlived it, or has more: only a person can choose.
@@ -155,7 +184,7 @@ def _is_latest(newer: FolderInfo, tip: Point, earlier: list[FolderInfo], warn: C
     return True
 
 
-def _continues(info: FolderInfo, end: Point, origin: Origin) -> bool:
+def _continues(info: _Candidate, end: Point, origin: Origin) -> bool:
     return end.revision > origin.revision and (info.folder_id == origin.folder_id or info.origin == origin)
 
 

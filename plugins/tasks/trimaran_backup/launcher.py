@@ -5,6 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 
+#: How long a stop may wait for the first snapshot of its folder (first_snapshot.py).
+FIRST_SNAPSHOT_S = 120.0
+
 
 @dataclass(slots=True)
 class Launcher:
@@ -14,10 +17,12 @@ class Launcher:
         restart: stops the node, because its next start has newer data. None if the node cannot be restarted.
         swaps: its clients outlast that restart, so the newer data is restored beforehand.
         is_handing_over: whether another node will continue in the same directory after this one's stop. It may block.
+        on_long_stop: called when this stop may take FIRST_SNAPSHOT_S longer, so that the program extends its own limits.
         upload_now: set by the running task. Call it on the node's thread.
     """
 
     restart: Callable[[], None] | None = None
     swaps: bool = False
     is_handing_over: Callable[[], bool] = lambda: False
+    on_long_stop: Callable[[], None] = lambda: None
     upload_now: Callable[[], None] = lambda: None

@@ -6,6 +6,7 @@ Pure. A name is covered by its file's checksum (files.py), so it cannot be chang
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable
 from datetime import UTC, datetime
 from enum import StrEnum
 from typing import Final, NamedTuple
@@ -43,6 +44,11 @@ class FolderName(NamedTuple):
         found = _FOLDER.fullmatch(name)
         folder_name = found and FolderName(int(found[1]), int(found[2], 16), found[3])
         return folder_name if folder_name and str(folder_name) == name else None
+
+
+def folder_names(names: Iterable[str]) -> list[FolderName]:
+    """Parse the folders among these names, oldest first."""
+    return sorted(filter(None, map(FolderName.parse, names)))
 
 
 class FileKind(StrEnum):

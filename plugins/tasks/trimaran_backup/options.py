@@ -6,6 +6,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Annotated, Final
 
+from trimaran_support.s3_url import SCHEME
+
 _INTERVAL_MIN_S: Final = 0.1
 RETENTION_S: Final = 7 * 86400.0
 
@@ -29,3 +31,8 @@ class BackupOptions:
         for name in ("interval_s", "retention_s", "snapshot_interval_s"):
             if getattr(self, name) is not None and not _INTERVAL_MIN_S <= getattr(self, name) < float("inf"):
                 raise ValueError(f"{name} must be at least {_INTERVAL_MIN_S} seconds, not {getattr(self, name)}")
+
+    @property
+    def bounds_files(self) -> bool:
+        """Whether many files of changes make a snapshot due: a start waits for the restore, and S3 needs a request for each."""
+        return self.restore and str(self.url).startswith(SCHEME)

@@ -21,13 +21,15 @@ from trimaran_backup.claims import Claim, Root, aside_note
 from trimaran_backup.destination import Destination, listing
 from trimaran_backup.errors import ArchiveError, ForbiddenError
 from trimaran_backup.files import read_head, write_note
-from trimaran_backup.latest import FolderInfo, latest_folder
+from trimaran_backup.latest import LatestFolder, latest_folder
 from trimaran_backup.names import ArchiveFile
 from trimaran_backup.tenure import Source, State, Tenure
 
 #: The longest time between two heartbeats, and the silence after which the owner counts as dead.
 HEARTBEAT_S = 8.0
 SILENCE_S = 20.0
+#: How much longer a yielding standby waits than a new one.
+YIELD_S = 20.0
 #: A longer time between two looks was a pause of this process, or of the archive.
 _GAP_S_MAX: Final = 10.0
 #: Stores of an older release make no claim, so the heartbeats of this many of their newest folders are watched.
@@ -41,6 +43,7 @@ DISPLACED: Final = (
 class Verdict(Enum):
     CLAIMED = auto()
     WAITING = auto()  # for the owner to close or fall silent, or after a rival's claim
+    YIELDING = auto()  # a new standby could claim, but this one leaves it time, or has no write that waits
     OUTDATED = auto()  # the archive is free, but has newer data
     UNWRITABLE = auto()  # it is free, but refuses the claim
 
@@ -81,10 +84,12 @@ class Ownership:
         #: The owner's folder, and the error of the last claim.
         self.owner, self.problem = str(destination), ""
         #: After OUTDATED: the folder that is newer.
-        self.newer: FolderInfo | None = None
+        self.newer: LatestFolder | None = None
         #: While it accepts no writes as a standby, it has nothing to archive.
         self.is_frozen = False
-        self._pulse: str | None = None
+        #: The owner at the last successful look, and whether no look has failed since.
+        self._seen: _Owner | None = None
+        self._is_watching = False
         self._silent_s = self._seen_at = 0.0
         #: Whether it has ever seen an owner that had not closed, and whether its last look found a new heartbeat.
         self._has_seen_owner = self._has_heard = False
@@ -110,19 +115,17 @@ class Ownership:
 
     # A store that has not claimed yet.
 
-    def contend(self, now: float, unix_time: float = 0.0) -> Verdict:
+    def contend(self, now: float, unix_time: float = 0.0, *, has_waiting_write: bool = True) -> Verdict:
         """Claim the archive if it is free. With `unix_time`, an old date counts as silence."""
         with self._lock:
-            pulse, self._pulse = self._pulse, None  # a failed look restarts the count
-            owner = self._owner(root := self.look())
-            waited_s = self._silent_s + min(now - self._seen_at, _GAP_S_MAX) if owner.pulse == pulse else 0.0
-            self.owner, self._pulse, self._silent_s, self._seen_at = owner.folder, owner.pulse, waited_s, now
-            is_silent = (
-                waited_s >= SILENCE_S or owner.pulse == self.tenure.silent or unix_time > owner.second + SILENCE_S
-            )
-            self._has_seen_owner |= not owner.has_closed
-            self._has_heard = pulse not in (None, owner.pulse)
-            if not (owner.has_closed or is_silent):
+            root, owner = self._watch(now)
+            needed_s = 0.0 if owner.has_closed else SILENCE_S
+            if owner.pulse != self.tenure.silent:  # otherwise it has waited already, before it loaded newer data
+                if self._silent_s < needed_s and unix_time <= owner.second + SILENCE_S:
+                    return Verdict.WAITING
+                if self.tenure.is_yielding and not (has_waiting_write and self._silent_s >= needed_s + YIELD_S):
+                    return Verdict.YIELDING
+            if self._is_only_a_copy:
                 return Verdict.WAITING
             if self.is_outdated(root):
                 return Verdict.OUTDATED
@@ -133,14 +136,32 @@ class Ownership:
                 return Verdict.UNWRITABLE
             return Verdict.CLAIMED if is_won else Verdict.WAITING
 
+    def _watch(self, now: float) -> tuple[Root, _Owner]:
+        """Look at the owner, and count for how long it has neither sent a heartbeat nor closed."""
+        before, was_watching, self._is_watching = self._seen, self._is_watching, False
+        owner = self._owner(root := self.look())
+        self._has_heard = before is not None and (before.pulse, before.has_closed) != (owner.pulse, owner.has_closed)
+        is_counted = was_watching and not self._has_heard
+        self._silent_s = self._silent_s + min(now - self._seen_at, _GAP_S_MAX) if is_counted else 0.0
+        self.owner, self._seen, self._seen_at, self._is_watching = owner.folder, owner, now, True
+        self._has_seen_owner |= not owner.has_closed
+        if self._has_heard and (source := self.tenure.source) and not source.note:
+            self.update(has_heard_owner=True)
+        return root, owner
+
+    @property
+    def _is_only_a_copy(self) -> bool:
+        """Whether it must never claim. A developer's copy would otherwise replace production at that one's next restart."""
+        return self.tenure.has_heard_owner and self.gate is None
+
     @property
     def may_claim(self) -> bool:
         is_waiting = self.tenure.state in (State.CANDIDATE, State.UNCLAIMED)
-        return is_waiting and self.tenure.source is not None and self.newer is None
+        return is_waiting and self.tenure.source is not None and self.newer is None and not self._is_only_a_copy
 
     @property
     def pulse(self) -> str:
-        return self._pulse or ""
+        return self._seen.pulse if self._seen else ""
 
     def _owner(self, root: Root) -> _Owner:
         own = self.tenure.folder_id
@@ -188,7 +209,7 @@ class Ownership:
         if set(after.claims) - {claim, *root.claims} or not is_still_free():
             self.destination.delete(str(claim))
             return False
-        self.update(is_essential=True, state=State.OWNER, silent="")
+        self.update(is_essential=True, state=State.OWNER, silent="", is_yielding=False, has_heard_owner=False)
         self.is_current = True
         with suppress(ArchiveError):  # the next claim deletes them
             for name in after.outdated_notes(claim):
@@ -215,7 +236,7 @@ class Ownership:
         with self._lock:
             old, state = self.tenure.folder_id, self.tenure.state
             was_current = [each.id for each in root.candidates()[-1:]] == [old]
-            self.is_current, self._pulse = False, None
+            self.is_current, self._seen, self._is_watching = False, None, False
             source = Source(old, 0, 0, is_rewind=True) if was_current else None
             self.update(folder_id=new_id, state=state if state is State.DISPLACED else State.CANDIDATE, source=source)
 
@@ -265,7 +286,9 @@ class Ownership:
                 verdict = self.contend(now, unix_time)
                 if verdict is not Verdict.CLAIMED:
                     self._stay_aside(root)
-                if verdict is Verdict.OUTDATED or (verdict is Verdict.WAITING and self._has_heard):
+                if verdict is Verdict.OUTDATED or (
+                    verdict is Verdict.WAITING and (self._has_heard or self._is_only_a_copy)
+                ):
                     self.step_down()
                 elif verdict is not Verdict.CLAIMED and unix_time:  # it is about to close
                     self._warn()
@@ -287,10 +310,19 @@ class Ownership:
             )
 
     def _stay_aside(self, root: Root) -> None:
-        own = self.tenure.folder_id
+        """Note that its folder is not current.
+
+        If the archive also records that folder's origin, its writes stop the next automatic restore (latest.py). That
+        protects a store from `--if-needed`. It must not stop production for a copy, or for an owner that was displaced
+        before it had a folder.
+        """
+        tenure, own = self.tenure, self.tenure.folder_id
         if not (root.claim_of(own) or root.is_older_release(own) or root.is_aside(own)):
             self.update()
-            self._announce_origin(root)
+            if not (tenure.has_heard_owner or (tenure.state is State.OWNER and self.gate is not None)):
+                self._announce_origin(root)
+            elif tenure.source and tenure.source.note in root.names:
+                self.destination.delete(tenure.source.note)
             write_note(self.destination, aside_note(own), b"")
 
     def step_down(self) -> None:

@@ -1,4 +1,4 @@
-"""When changes are uploaded before their interval has ended. Pure.
+"""When changes are uploaded, and snapshots are saved, before their intervals have ended. Pure.
 
 A container's host dies with its main process, often without a last upload. So a write is uploaded soon, while a budget lasts.
 """
@@ -10,6 +10,8 @@ from typing import Final
 #: The time from a write to its upload, in which further writes can join it.
 LINGER_S: Final = 0.5
 _BUDGET: Final = 5
+_FILES_MIN: Final = 100
+_STATE_BYTES_PER_FILE: Final = 64 * 1024
 
 
 class Budget:
@@ -31,3 +33,11 @@ class Budget:
         """Count an upload. The regular uploads count too, so a busy store makes no additional ones."""
         self._refill(now)
         self._left = max(0.0, self._left - 1)
+
+
+def files_per_snapshot(state_bytes: int) -> int:
+    """After how many files of changes a snapshot is due, if each of them costs an automatic restore one request.
+
+    A larger state waits for more, so that snapshots add no more than `_STATE_BYTES_PER_FILE` of storage to each file.
+    """
+    return max(_FILES_MIN, state_bytes // _STATE_BYTES_PER_FILE)

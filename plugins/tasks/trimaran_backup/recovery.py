@@ -20,9 +20,9 @@ from trimaran.hooks.loader import Plugins
 from trimaran.hooks.storage import StateSnapshot, StateStore, StorageOptions
 from trimaran.mvcc.revision import Revision
 from trimaran.node import NodeConfig
-from trimaran_backup.catalog import only_catalog
+from trimaran_backup.catalog import Catalog, only_catalog
 from trimaran_backup.claims import Root
-from trimaran_backup.destination import listing
+from trimaran_backup.destination import Destination, listing
 from trimaran_backup.errors import ArchiveError
 from trimaran_backup.inspection import Inspector, Progress, no_progress
 from trimaran_backup.latest import latest_folder
@@ -43,19 +43,16 @@ class RestoredPoint(NamedTuple):
     problems: list[str]
 
 
-def _inspector(url: str, keys: Keyring | None) -> Inspector:
-    return Inspector(only_catalog(open_destination(url), time.time), keys)
-
-
 @contextmanager
 def recover(url: str, target: Target, keys: Keyring | None = None) -> Iterator[StoredKeys]:
     """Rebuild the keys at `target` in a temporary state, for the block to read. Raises ArchiveError, StorageError."""
-    with rebuilt(_inspector(url, keys), target, partial(_scratch_state, keys, None), no_progress) as found:
+    inspector = Inspector(only_catalog(open_destination(url), time.time), keys)
+    with rebuilt(inspector, target, partial(_scratch_state, keys, None), no_progress) as found:
         yield StoredKeys(found.state)
 
 
 def restore_archive(
-    url: str,
+    catalog: Catalog,
     target: Target,
     config: NodeConfig,
     keys: Keyring | None = None,
@@ -67,12 +64,13 @@ def restore_archive(
     cluster_id: int = 0,
 ) -> RestoredPoint:
     """Like trimaran_tools.restore_snapshot, and also raises ArchiveError."""
+    url = str(catalog.folder)
     results: list[Rebuilt] = []
 
     @contextmanager
     def opened(scratch: Path) -> Iterator[ReadState]:
         empty_state = partial(_scratch_state, keys, scratch)
-        with rebuilt(_inspector(url, keys), target, empty_state, progress) as found, ExitStack() as snapshots:
+        with rebuilt(Inspector(catalog, keys), target, empty_state, progress) as found, ExitStack() as snapshots:
             if refuses_cluster and (count := member_count(found.state)) > 1:
                 raise ArchiveError(
                     f"{url} is the backup of a cluster of {count} members, which may still be running: replace this "
@@ -92,25 +90,25 @@ def restore_by_hand(
 ) -> RestoredPoint:
     """Like `restore_archive`. The directory records its source, so that it can become the archive's current store."""
     problems: list[str] = []
-    url = _current_folder(url, problems.append) if target == Target() else url
-    catalog = only_catalog(open_destination(url), time.time)
-    found = restore_archive(url, target, config, keys, bump_revision, progress)
+    archive = open_destination(url)
+    current = _current_catalog(archive, problems.append) if target == Target() else None
+    catalog = current or only_catalog(archive, time.time)
+    found = restore_archive(catalog, target, config, keys, bump_revision, progress)
     if catalog.tip is not None:
         folder_id, revision = catalog.files[0].folder_id, found.restored.revision - bump_revision
-        is_rewind = revision < catalog.tip.revision or not _is_current(str(catalog.folder), folder_id)
+        is_rewind = revision < catalog.tip.revision or not (current or _is_current(str(catalog.folder), folder_id))
         source = Source(folder_id, catalog.tip.index, revision, is_rewind)
         write_tenure(config.data_dir, Tenure(secrets.token_hex(4), source=source))
     return found._replace(problems=[*problems, *found.problems])
 
 
-def _current_folder(url: str, warn: Callable[[str], None]) -> str:
-    """Pick the latest of the folders that automatic restores have begun, as the claims record it; otherwise `url`."""
-    archive = open_destination(url)
+def _current_catalog(archive: Destination, warn: Callable[[str], None]) -> Catalog | None:
+    """Pick the latest of the folders that automatic restores have begun, if the claims record it."""
     root = Root(listing(archive))
     if any(root.claim_of(each.id) and each.cluster_id in root.restores for each in root.candidates()[-1:]):
         with suppress(ArchiveError):  # then the restore lists the folders
-            return str(latest.folder) if (latest := latest_folder(archive, root, warn)) else url
-    return url
+            return latest.catalog if (latest := latest_folder(archive, root, warn)) else None
+    return None
 
 
 def _is_current(folder_url: str, folder_id: str) -> bool:

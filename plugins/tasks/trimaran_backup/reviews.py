@@ -7,7 +7,9 @@ failed expiry nor a failed snapshot holds up the other, and the changes are arch
 from __future__ import annotations
 
 from bisect import bisect_left
+from collections.abc import Callable
 from functools import partial
+from math import inf
 from typing import Final
 
 import trio
@@ -22,6 +24,7 @@ from trimaran_backup.expiry import expire
 from trimaran_backup.files import read_note, write_note
 from trimaran_backup.names import AGES, ArchiveFile, FileKind
 from trimaran_backup.options import RETENTION_S
+from trimaran_backup.pacing import files_per_snapshot
 from trimaran_backup.ranges import Target
 from trimaran_backup.run import Failures, Position, Run
 from trimaran_backup.snapshots import save_snapshot
@@ -31,9 +34,11 @@ from trimaran_encrypted.cipher import Key
 #: A listing finds files that someone has deleted. There is one after this many intervals, and at least one per hour.
 _REVIEW_INTERVALS: Final = 60
 _REVIEW_S: Final = 3600.0
+#: If the files of a restore are bounded, there is also one after this many. The regular uploads make 80 in 60 intervals.
+_REVIEW_FILES: Final = 90
 #: Each attempt may write the whole state to the member's disk, so the delay doubles up to this.
 _RETRY_MAX_S: Final = 600.0
-#: A run counts as one of the first in an interval while that has fewer files than this.
+#: A run counts as one of the first after a snapshot has fallen due while fewer files than this have followed.
 _FIRST_FILES: Final = 6
 
 
@@ -54,13 +59,15 @@ class Reviews:
         self._folders_due_at = trio.current_time()
         #: The overlapping files that agree with the others.
         self._compared: set[ArchiveFile] = set()
+        #: How many files of changes the latest point may need before a snapshot is due.
+        self._files_max = inf
 
     async def repeat(self) -> None:
         """Review the archive whenever that is due, until cancelled."""
         run = self._run
         await run.review.wait()
         while True:
-            run.review = trio.Event()
+            run.review, run.files_until_review = trio.Event(), inf
             assert run.position is not None
             run.memory.is_reviewed = False
             try:
@@ -71,20 +78,25 @@ class Reviews:
             else:
                 self._failures.succeeded()
                 run.memory.is_reviewed = True
+            run.files_until_review = _REVIEW_FILES if run.options.bounds_files else inf
             with trio.move_on_after(wait_s):  # the end of an outage sets the event
                 await run.review.wait()
 
-    async def complete(self, position: Position) -> None:
+    async def complete(self, position: Position, on_first_snapshot: Callable[[], None]) -> None:
         """Add a snapshot if the tip cannot be restored without one. Raises ArchiveError, StorageError, ApiError."""
-        if not (await self._list(position)).is_complete:
+        if not (catalog := await self._list(position)).is_complete:
+            if not catalog.has_snapshot:
+                on_first_snapshot()
             await save_snapshot(self._run, position, await self._run.in_thread(self._run.active_key))
 
     async def make_up(self, position: Position) -> None:
-        """A review at the stop. Only the first runs in each interval try a snapshot, because it may always take too long."""
+        """A review at the stop. Only the first runs after a snapshot falls due try it, because it may always take too long."""
         run = self._run
         run.review = trio.Event()
         catalog = await self._list(position)
-        if len({file.end.second // run.options.snapshot_interval_s for file in catalog.files[-_FIRST_FILES:]}) > 1:
+        intervals = {file.end.second // run.options.snapshot_interval_s for file in catalog.files[-_FIRST_FILES:]}
+        files = len(_latest_changes(catalog))
+        if len(intervals) > 1 or (files >= self._files_max and files % self._files_max < _FIRST_FILES):
             if await self._expire(catalog):
                 catalog = await self._list(position)
             if self._needs_snapshot(catalog, position, key := await run.in_thread(run.active_key)):
@@ -165,16 +177,19 @@ class Reviews:
         catalog = await run.in_thread(partial(catalog.with_findings, catalog.findings | run.findings))
         record = await run.in_thread(partial(read_note, position.folder, AGES))
         run.memory.ages.update(catalog.snapshots, record, trio.current_time())
-        await self._update_about(position)
+        witness = await run.witness(position.tip)
+        await self._update_about(position, witness.incarnations)
+        if run.options.bounds_files:
+            self._files_max = files_per_snapshot(witness.state_bytes)
         if not run.review.is_set():  # otherwise the listing is outdated
             self._publish(catalog)
         return catalog
 
-    async def _update_about(self, position: Position) -> None:
+    async def _update_about(self, position: Position, incarnations: list[int]) -> None:
         run = self._run
         recorded = await run.in_thread(partial(read_about, position.folder))
         run.retention_s = run.options.retention_s or (recorded.retention_s if recorded else RETENTION_S)
-        about = About(run.retention_s, (await run.witness(position.tip)).incarnations)
+        about = About(run.retention_s, incarnations)
         if about != recorded:
             with self._about_failures.counted():  # a full destination must still expire its files
                 await run.in_thread(partial(write_about, position.folder, about))
@@ -184,7 +199,7 @@ class Reviews:
         catalog.check_origin()
         inspector = self._run.inspector(catalog)
         ends = sorted(file.end.index for file in catalog.files if file.kind is FileKind.CHANGES)
-        for file in catalog.ranges[-1].plan(Target()).changes if catalog.ranges else ():
+        for file in _latest_changes(catalog):
             overlaps = ends[bisect_left(ends, file.first_index)] < file.end.index
             if overlaps and file not in self._compared and inspector.can_read(file):
                 inspector.verify(file)
@@ -203,7 +218,7 @@ class Reviews:
 
     def _needs_snapshot(self, catalog: Catalog, position: Position, key: Key | None) -> bool:
         """Whether a snapshot is due. A new key makes one due, so that the latest point needs only the active key."""
-        if not catalog.is_complete:
+        if not catalog.is_complete or len(_latest_changes(catalog)) >= self._files_max:
             return True
         snapshots = catalog.ranges[-1].snapshots
         newest = [each for each in snapshots if each.end.index == snapshots[-1].end.index]
@@ -219,6 +234,11 @@ class Reviews:
         return max(
             abs(position.tip.second - newest.end.second), self._run.memory.ages.age_s(newest, trio.current_time())
         )
+
+
+def _latest_changes(catalog: Catalog) -> list[ArchiveFile]:
+    """The files of changes that a restore of the latest point downloads."""
+    return catalog.ranges[-1].plan(Target()).changes if catalog.ranges else []
 
 
 async def record_ages(run: Run, folder: Destination) -> None:

@@ -7,6 +7,7 @@ import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
+from math import inf
 from typing import Final, NamedTuple, TypeVar
 
 import trio
@@ -131,6 +132,7 @@ class Run:
         is_complete: the tip can be restored, as far as is known.
         findings: the files that this run has found unusable.
         review: set if the archive may need a full snapshot.
+        files_until_review: after how many more files of changes `review` is set.
     """
 
     client: Client
@@ -153,6 +155,7 @@ class Run:
     is_complete: bool = False
     findings: dict[ArchiveFile, Finding] = field(default_factory=dict)
     review: trio.Event = field(default_factory=trio.Event)
+    files_until_review: float = inf
 
     async def in_thread(self, work: Callable[[], T]) -> T:
         return await self.environment.in_thread(work)
@@ -179,6 +182,12 @@ class Run:
     def needs_review(self) -> None:
         self.is_complete = False
         self.review.set()
+
+    def count_file(self) -> None:
+        """Count an uploaded file of changes. Each process that leaves a shared store may cause one, at any rate."""
+        self.files_until_review -= 1
+        if self.files_until_review == 0:
+            self.review.set()
 
     def found_unusable(self, file: ArchiveFile, problem: str) -> None:
         self.findings[file] = Finding(problem)

@@ -1,10 +1,14 @@
 """A store that has started beside a live owner: it serves the restored point, and changes nothing until it may claim.
 
 the archive                                  the standby
-has a live owner, or does not answer         waits, for at most five minutes
+has a live owner, or does not answer         waits
 is free, and has nothing newer               claims it, and continues in place
 is free, and has newer data                  is restarted with that, or refuses writes if it cannot be
 is free, but refuses the claim repeatedly    continues without one: a full archive must not prevent a start
+
+After five minutes, it is either a new container whose predecessor drains slowly, or a worker that someone has forgotten.
+It cannot tell which, so it *yields*: it takes over only for a waiting write, and 20 s later than a new standby would.
+One that was restored by hand from an earlier point gives up instead, because its claim would discard newer writes.
 """
 
 from __future__ import annotations
@@ -20,7 +24,7 @@ from trimaran.hooks.log import Logger
 from trimaran.hooks.storage import StorageError
 from trimaran.node import ConfigError, WriteGate
 from trimaran_backup.errors import ArchiveError
-from trimaran_backup.latest import FolderInfo
+from trimaran_backup.latest import LatestFolder
 from trimaran_backup.launcher import Launcher
 from trimaran_backup.ownership import Ownership, Verdict
 from trimaran_backup.tenure import State
@@ -28,11 +32,12 @@ from trimaran_backup.tenure import State
 T = TypeVar("T")
 
 POLL_S = 0.5
-#: So that a forgotten shell cannot take production's place.
+#: When it begins to yield, and how often it looks at the archive from then on.
 LIMIT_S = 300.0
+YIELDING_POLL_S = 3.0
 _CLAIMS_MAX: Final = 3
 _REMEDIES: Final = (
-    "It takes over when that has closed, or has been silent for 20 s. For a copy, use `trimaran snapshot restore` "
+    "It takes over after that has closed or fallen silent. For a copy, use `trimaran snapshot restore` "
     "without backup_url; for several replicas, use PostgreSQL or a cluster"
 )
 
@@ -48,37 +53,58 @@ class Standby:
     """
 
     def __init__(
-        self, ownership: Ownership, launcher: Launcher, restore_beside: Callable[[FolderInfo], None], log: Logger
+        self, ownership: Ownership, launcher: Launcher, restore_beside: Callable[[LatestFolder], None], log: Logger
     ) -> None:
         assert ownership.gate is not None
         self._ownership, self._launcher, self._restore_beside, self._log = ownership, launcher, restore_beside, log
         self._gate: WriteGate = ownership.gate
         self._failed_claims, self._has_warned = 0, False
+        #: The result of the last look, and the gate's count of waiting writes before it.
+        self._verdict, self._waiting_writes = Verdict.WAITING, 0
         self.decided = trio.Event()
 
     async def run(self) -> None:
         """Returns once the store has stopped being a standby."""
-        ends_at = trio.current_time() + LIMIT_S
+        ownership, limit_at = self._ownership, trio.current_time() + LIMIT_S
         try:
-            while trio.current_time() < ends_at:
-                if await self._has_ended():
-                    return
+            while not await self._has_ended():
                 if not self._failed_claims:
                     self._warn()
-                await trio.sleep(POLL_S * random.uniform(0.5, 1.0))  # noqa: S311  # rivals must not stay in step
-            await self._give_up(f"it has been a standby of {self._ownership.owner} for {LIMIT_S:g} s")
+                await self._pause()
+                if trio.current_time() < limit_at or ownership.tenure.is_yielding:
+                    continue
+                if (source := ownership.tenure.source) and source.is_rewind:
+                    await self._give_up(f"it has been a standby of {ownership.owner} for {LIMIT_S:g} s")
+                    return
+                await _in_thread(partial(ownership.update, is_yielding=True))
+                self._log.info("backup_standby_yields", owner=ownership.owner)
         finally:
             self.decided.set()
 
+    async def _pause(self) -> None:
+        """Wait for the next look. A yielding standby hurries only while a write waits for an archive that is free."""
+        ends_at = trio.current_time() + YIELDING_POLL_S
+        while True:
+            await trio.sleep(POLL_S * random.uniform(0.5, 1.0))  # noqa: S311  # rivals must not stay in step
+            is_wanted = self._verdict is not Verdict.WAITING and self._has_waiting_write
+            if is_wanted or not self._ownership.tenure.is_yielding or trio.current_time() >= ends_at:
+                return
+
+    @property
+    def _has_waiting_write(self) -> bool:
+        return self._gate.waiting_writes != self._waiting_writes
+
     async def _has_ended(self) -> bool:
         ownership = self._ownership
+        contend = partial(ownership.contend, trio.current_time(), has_waiting_write=self._has_waiting_write)
+        self._verdict, self._waiting_writes = Verdict.WAITING, self._gate.waiting_writes
         try:
-            verdict = await _in_thread(partial(ownership.contend, trio.current_time()))
+            verdict = self._verdict = await _in_thread(contend)
             self._failed_claims = self._failed_claims + 1 if verdict is Verdict.UNWRITABLE else 0
             if verdict is Verdict.OUTDATED:
                 await self._catch_up()
             elif self._failed_claims == _CLAIMS_MAX:
-                await _in_thread(partial(ownership.update, is_essential=True, state=State.UNCLAIMED))
+                await _in_thread(partial(ownership.update, is_essential=True, state=State.UNCLAIMED, is_yielding=False))
                 self._log.warning(
                     "backup_not_claimed", error=ownership.problem, next_step="make the destination writable"
                 )
@@ -127,7 +153,7 @@ class Standby:
         self._log.error(
             "backup_standby_ended", reason=reason, next_step="stop all processes of this store, and start again"
         )
-        await _in_thread(partial(self._ownership.update, has_given_up=True))
+        await _in_thread(partial(self._ownership.update, has_given_up=True, is_yielding=False))
 
 
 async def _in_thread(work: Callable[[], T]) -> T:

@@ -12,6 +12,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 from functools import partial
+from math import inf
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -29,7 +30,7 @@ from trimaran_backup.claims import Root
 from trimaran_backup.destination import Destination, listing
 from trimaran_backup.errors import ArchiveError
 from trimaran_backup.guard import after_swap, without_restore
-from trimaran_backup.latest import FolderInfo, latest_folder, starting_owner
+from trimaran_backup.latest import LatestFolder, latest_folder, require_no_backup_aside
 from trimaran_backup.launcher import Launcher
 from trimaran_backup.options import BackupOptions
 from trimaran_backup.ownership import DISPLACED, Ownership
@@ -134,7 +135,7 @@ class Start:
                 write_tenure(self._config.data_dir, tenure)
 
         self._has_tenure = tenure is not None
-        return Ownership(self._destination, tenure or Tenure(secrets.token_hex(4)), save, self._log, self._gate)
+        return Ownership(self._destination, tenure or _new_tenure(), save, self._log, self._gate)
 
     def _close_gate(self, gate: WriteGate) -> None:
         ownership, tenure = self._ownership, self._ownership.tenure
@@ -156,10 +157,12 @@ class Start:
         is_standby = tenure.state is State.STANDBY
         if has_clients and self._launcher.swaps and (is_standby or (tenure.state is State.CANDIDATE and tenure.source)):
             return False  # it starts as a standby, which checks the archive itself
-        if tenure.has_given_up:
-            ownership.update(has_given_up=False)
+        if tenure.has_given_up or tenure.is_yielding:
+            ownership.update(has_given_up=False, is_yielding=False)
         is_behind = tenure.state is State.DISPLACED
-        with trio.move_on_after(_LISTING_S), suppress(ArchiveError):  # the task or the standby looks again
+        # A standby may have stopped because of newer data. If a long listing were cut short, it would stop again.
+        limit_s = inf if tenure.has_given_up or tenure.silent else _LISTING_S
+        with trio.move_on_after(limit_s), suppress(ArchiveError):  # the task or the standby looks again
             is_behind = is_behind or await trio.to_thread.run_sync(self._compare, abandon_on_cancel=True)
         if is_behind and has_clients and not is_standby:
             ownership.update(state=State.DISPLACED)
@@ -205,7 +208,9 @@ class Start:
                     return ownership.update(state=State.CANDIDATE, source=None, claim=0)  # the archive has been removed
                 with beside(data_dir, name) as (made, wal_dir):
                     new = replace(self._config, data_dir=made, wal_dir=wal_dir)
-                    found = _restore_folder(latest, new, self._plugins, self._key_file, silent=tenure.silent)
+                    found = _restore_folder(
+                        latest, new, self._plugins, self._key_file, _new_tenure(silent=tenure.silent)
+                    )
             self._report(found._replace(problems=problems + found.problems))
             after_swap(self._config, self._log)
         except (ArchiveError, RestoreError, OSError) as error:
@@ -213,16 +218,19 @@ class Start:
         self._ownership = self._own(read_tenure(data_dir))
         return None
 
-    def _restore_for_swap(self, latest: FolderInfo) -> None:
+    def _restore_for_swap(self, latest: LatestFolder) -> None:
         """Restore beside the running store. The cluster keeps its ID, so that the watches of its clients continue."""
         identity = read_identity(self._config.data_dir) if self._ownership.tenure.source else None
+        tenure = _new_tenure(
+            state=State.STANDBY, silent=self._ownership.pulse, is_yielding=self._ownership.tenure.is_yielding
+        )
         try:
             with beside(self._config.data_dir, "") as (made, wal_dir):
-                new, silent = replace(self._config, data_dir=made, wal_dir=wal_dir), self._ownership.pulse
-                cluster_id = identity.cluster if identity else 0
-                self._report(
-                    _restore_folder(latest, new, self._plugins, self._key_file, silent, cluster_id, State.STANDBY)
+                new, cluster_id = (
+                    replace(self._config, data_dir=made, wal_dir=wal_dir),
+                    identity.cluster if identity else 0,
                 )
+                self._report(_restore_folder(latest, new, self._plugins, self._key_file, tenure, cluster_id))
         except (RestoreError, OSError) as error:
             raise StorageError(f"cannot restore the backup into {self._config.data_dir}: {error}") from error
 
@@ -278,31 +286,35 @@ def restore_if_needed(
             problems: list[str] = []
             destination: Destination = open_destination(url)
             root = Root(listing(destination))
-            skipped = starting_owner(destination, root) if may_wait else ""
-            if (latest := latest_folder(destination, root, problems.append, skipped)) is None:
+            if (latest := latest_folder(destination, root, problems.append, may_wait=may_wait)) is None:
+                require_no_backup_aside(destination, root)
                 return None
-            found = _restore_folder(latest, replace(config, data_dir=made), plugins, key_file)
+            found = _restore_folder(latest, replace(config, data_dir=made), plugins, key_file, _new_tenure())
             return found._replace(problems=[*problems, *found.problems])
     except (ArchiveError, RestoreError, OSError) as error:
         raise StorageError(f"cannot restore the backup into {config.data_dir}: {error}") from error
 
 
+def _new_tenure(state: State = State.CANDIDATE, silent: str = "", *, is_yielding: bool = False) -> Tenure:
+    return Tenure(secrets.token_hex(4), state, silent=silent, is_yielding=is_yielding)
+
+
 def _restore_folder(
-    latest: FolderInfo,
+    latest: LatestFolder,
     config: NodeConfig,
     plugins: Plugins,
     key_file: Path | None,
-    silent: str = "",
+    tenure: Tenure,
     cluster_id: int = 0,
-    state: State = State.CANDIDATE,
 ) -> RestoredPoint:
     # With the ID of an earlier restore of the same state, an older release might continue a folder that is not the newest.
     config = replace(config, initial_cluster_token=secrets.token_hex(16))
     keys = None if key_file is None else Keyring(key_file)
-    url = str(latest.folder)
-    found = restore_archive(url, Target(), config, keys, plugins=plugins, refuses_cluster=True, cluster_id=cluster_id)
+    found = restore_archive(
+        latest.catalog, Target(), config, keys, plugins=plugins, refuses_cluster=True, cluster_id=cluster_id
+    )
     revision = found.restored.revision
     note = latest.restore_note(found.restored.cluster_id, revision)
     source = Source(latest.folder_id, latest.tip.index, revision, note=note)
-    write_tenure(config.data_dir, Tenure(secrets.token_hex(4), state, source, silent=silent))
+    write_tenure(config.data_dir, tenure._replace(source=source))
     return found

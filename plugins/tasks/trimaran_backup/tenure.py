@@ -12,6 +12,7 @@ from trimaran.hooks.storage import StorageError
 
 FILE: Final = "trimaran.archive"
 _FOLDER_KEY: Final = "timeline_id"
+_NEW_IN_0_8: Final = {"is_yielding": False, "has_heard_owner": False}
 
 
 class State(StrEnum):
@@ -45,7 +46,9 @@ class Tenure(NamedTuple):
 
     `claim` and `is_closed` are saved before the archive gets their notes, so later notes are those of a copy.
     `silent` is the owner's last heartbeat, if a standby has already waited for the next one in vain.
-    A standby that `has_given_up` refuses writes for as long as any of its clients remains.
+    A standby that `has_given_up` refuses writes, and one that `is_yielding` lets newer ones go first (standby.py). Both
+    last for as long as any of its clients remains.
+    A copy by hand that `has_heard_owner` has run beside the real store, so only `backup_restore` makes it claim.
     """
 
     folder_id: str
@@ -55,12 +58,14 @@ class Tenure(NamedTuple):
     is_closed: bool = False
     silent: str = ""
     has_given_up: bool = False
+    is_yielding: bool = False
+    has_heard_owner: bool = False
 
 
 def read_tenure(data_dir: Path) -> Tenure | None:
     """Read the file; None if there is none. Raises StorageError."""
     try:
-        found = json.loads((data_dir / FILE).read_bytes())
+        found = {**_NEW_IN_0_8, **json.loads((data_dir / FILE).read_bytes())}
         found["folder_id"] = found[_FOLDER_KEY]
         source = found["source"] and Source(*found["source"])
         return Tenure(*(found[name] for name in Tenure._fields))._replace(state=State(found["state"]), source=source)

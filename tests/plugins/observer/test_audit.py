@@ -11,6 +11,7 @@ from urllib.error import HTTPError
 from urllib.request import urlopen
 
 import pytest
+from click.testing import CliRunner
 from hypothesis import example, given
 from hypothesis import strategies as st
 
@@ -25,6 +26,7 @@ from trimaran.hooks.loader import PluginError
 from trimaran.hooks.policy import Action, Change, Event, Outcome, Put, Request, Verb
 from trimaran_audit import logfile, trimaran_observer
 from trimaran_audit.records import LEASE_KEYS_MAX, Lines
+from trimaran_cli import main
 from trimaran_client.blocking.waiting import call_in
 
 
@@ -207,6 +209,9 @@ def test_a_member_acknowledges_no_write_while_the_disk_is_full_and_then_records_
         with pytest.raises(ApiError, match="cannot record"):
             node.put("k", b"refused")
         assert node.get("k").value == b"v"
+        for command in (["endpoint", "health"], ["doctor"]):
+            result = CliRunner().invoke(main, [*command, "--endpoints", node.client_urls[0]])
+            assert (result.exit_code, "the observer audit cannot record" in result.output) == (1, True)
         path.unlink()
         wait_for("the recovery", lambda: ready(node))
         node.put("k", b"v")

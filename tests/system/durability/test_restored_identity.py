@@ -18,6 +18,8 @@ from trimaran.order import Entry, EntryKind
 from trimaran.runtime.storage.identity import read_identity
 from trimaran.runtime.storage.stores import open_directory
 from trimaran.state.entry import Kind, encode_entry
+from trimaran_backup.catalog import only_catalog
+from trimaran_backup.directory import Directory
 from trimaran_backup.recovery import Target, restore_archive
 from trimaran_cli import main
 from trimaran_tools import StateSource, restore_state
@@ -38,7 +40,8 @@ def restored_id(made, tmp_path):
 
     def restore(index=None, bump=0, **changed):
         config = settings(tmp_path / f"data{next(numbers)}", **changed)
-        return restore_archive(str(made.path), Target(log_index=index), config, None, bump).restored.cluster_id
+        catalog = only_catalog(Directory(made.path))
+        return restore_archive(catalog, Target(log_index=index), config, None, bump).restored.cluster_id
 
     return restore
 

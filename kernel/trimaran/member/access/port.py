@@ -24,6 +24,11 @@ class Observers(Protocol):
 
     before_response: bool
 
+    @property
+    def problem(self) -> str:
+        """Why writes are refused; empty if they are not."""
+        ...
+
     def unix_time(self) -> float: ...
 
     def stopwatch(self) -> float: ...

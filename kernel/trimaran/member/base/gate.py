@@ -9,7 +9,7 @@ Any thread may change the state. Waiting writes notice that at the next tick.
 
 from __future__ import annotations
 
-from trimaran.api.errors import ApiError, StatusCode, StatusError, WritesPaused
+from trimaran.api.errors import WRITES_REFUSED, ApiError, StatusCode, StatusError, WritesPaused
 
 
 class WriteGate:
@@ -17,6 +17,8 @@ class WriteGate:
         #: Why it is not open, and whether that is final.
         self._closure: tuple[str, bool] = ("", False)
         self.is_open = True
+        #: Rises for as long as a client's write waits: at each retry, or at each tick for a caller in this process.
+        self.waiting_writes = 0
 
     def open(self) -> None:
         self.is_open, self._closure = True, ("", False)
@@ -38,7 +40,5 @@ class WriteGate:
     def error(self) -> ApiError:
         reason, is_final = self._closure
         if is_final:
-            return StatusError(
-                StatusCode.FAILED_PRECONDITION, f"trimaran: writes are refused: {reason}", retry_safe=True
-            )
+            return StatusError(StatusCode.FAILED_PRECONDITION, WRITES_REFUSED + reason, retry_safe=True)
         return WritesPaused(WritesPaused.PREFIX + reason)

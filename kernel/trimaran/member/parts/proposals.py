@@ -181,6 +181,8 @@ class Proposals:
         cost = 0 if source is None else len(body) + _OVERHEAD_BYTES + keys * _BYTES_PER_KEY
         error = self._refusal(kind, body, source, cost)
         if error is None and not self._member.gate.is_open and (source is not None or kind in _CHANGES_KEYS):
+            if source is not None:
+                self._member.gate.waiting_writes += 1
             if source is not None and source.is_in_process and not self._member.gate.is_refusing:
                 self._hold(_Queued(kind, head + body, done, who, source, cost, added_bytes), self._paused)
                 return
@@ -238,6 +240,7 @@ class Proposals:
                 self._enqueue(queued)
                 self._member.host.wake()
             else:
+                gate.waiting_writes += 1
                 self._hold(queued, self._paused)
 
     @property

@@ -150,6 +150,7 @@ class _CloseAtExit:
                         limit_s = max((work.limit_s for work in in_progress().all()), default=0)
                         runner.close()
                         wait_any((runner.closed,), _EXIT_S + max(limit_s - in_progress().waited_s, 0))
+                        wait_any((runner.closed,), in_progress().delay_s)
 
 
 atexit.register(_CloseAtExit())

@@ -23,10 +23,12 @@ import anyio
 import trimaran
 from trimaran.disk.forks import release_in_children
 from trimaran.failures import StartupError
-from trimaran_client.file_locks import NO_FORK, LockFile
+from trimaran_backup.launcher import FIRST_SNAPSHOT_S
+from trimaran_client.file_locks import NO_FORK, LockFile, is_locked
+from trimaran_client.in_progress import in_progress
 from trimaran_client.log_relay import LOG
 from trimaran_client.system import NO_SIGNAL
-from trimaran_host.shared.decision import Role
+from trimaran_host.shared.decision import Role, Step
 from trimaran_host.shared.earlier_releases import PROTOCOL
 from trimaran_host.shared.participant import Participant
 from trimaran_host.shared.plan import Plan
@@ -112,13 +114,21 @@ def _run_of_member(data_dir: Path) -> RunDirectory | None:
 
 
 async def _wait_for_exit(process: Participant, role: Role, timeout_s: float) -> None:
+    """Wait for the host. An ordinary close waits longer if that is saving its backup's first snapshot."""
+    began, may_extend = anyio.current_time(), timeout_s == EXIT_S
     try:
-        with anyio.move_on_after(timeout_s, shield=True) as waiting:
-            await process.next_step(role, _EXIT_POLL_S)
-        if waiting.cancelled_caught:
-            raise TimeoutError(f"it has not exited within {timeout_s:g} s")
+        with anyio.CancelScope(shield=True):
+            while process.turn(role) is Step.WAIT:
+                if may_extend and is_locked(process.run.saving_lock):
+                    may_extend, timeout_s = False, timeout_s + FIRST_SNAPSHOT_S
+                    in_progress().delay_exit(timeout_s)
+                if anyio.current_time() >= began + timeout_s:
+                    raise TimeoutError(f"it has not exited within {timeout_s:g} s")
+                await anyio.sleep(_EXIT_POLL_S)
     except (OSError, StartupError) as error:
         LOG.warning("the host of %s may still be running: %s", process.run.data_dir, error)
+    finally:
+        process.release()
 
 
 def _spawn(plan: Plan, run: RunDirectory, lock: LockFile, stdin: socket.socket) -> subprocess.Popen[bytes]:

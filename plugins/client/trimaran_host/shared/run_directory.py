@@ -7,6 +7,7 @@
     next.lock   locked by whoever provides the next host: a successor, or a process that waits for a host to exit
     guest.lock  locked by a host that serves only commands
     member.lock locked by the host of a cluster's member, until it decides to exit
+    saving.lock locked by a stopping host that may need longer than usual, for its backup's first snapshot
     join.lock   locked during each step that changes who uses or hosts the store (participant.py)
     terms       see terms.py; replaced only under join.lock
     waived.*    named after terms: protections that they do not provide, such as an optional or forgotten observer
@@ -64,6 +65,7 @@ class RunDirectory:
         self.next_lock = self.path / "next.lock"
         self.guest_lock = self.path / "guest.lock"
         self.member_lock = self.path / "member.lock"
+        self.saving_lock = self.path / "saving.lock"
         self.join_lock = self.path / "join.lock"
         self.terms = self.path / "terms"
         self.log = self.path / "host.log"

@@ -7,6 +7,7 @@ from contextlib import asynccontextmanager
 from dataclasses import replace
 from importlib import import_module
 from pathlib import Path
+from typing import Final
 
 import trio
 
@@ -15,7 +16,8 @@ from trimaran.hooks.loader import Plugins
 from trimaran.hooks.log import Logger
 from trimaran.node import Node
 from trimaran.platforms import require_posix
-from trimaran_backup.launcher import Launcher
+from trimaran_backup.launcher import FIRST_SNAPSHOT_S, Launcher
+from trimaran_client.in_progress import in_progress
 from trimaran_client.remote.visits import has_visitors
 from trimaran_client.system import SYSTEM
 from trimaran_host.starting.discovery import Discovery
@@ -24,6 +26,9 @@ from trimaran_host.starting.sequence import start_node
 from trimaran_settings.keywords import Resolved, unitless_retention
 from trimaran_settings.paths import absolute_options
 from trimaran_settings.selection import check_options
+
+#: For the rest of a stop, after the backup's first snapshot.
+_STOP_S: Final = 10.0
 
 
 @asynccontextmanager
@@ -51,6 +56,7 @@ async def run_node(
     if config.listen_client_urls:
         # The frontend would import it in the background. A fork at that moment leaves the child with half a module.
         import_module("prometheus_client")
+    launcher = launcher or Launcher(on_long_stop=lambda: in_progress().delay_exit(FIRST_SNAPSHOT_S + _STOP_S))
     async with start_node(config, discovery, plugins, logger, launcher) as node:
         yield node
 

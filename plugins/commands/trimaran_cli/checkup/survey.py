@@ -255,7 +255,7 @@ class Survey:
         return Facts(
             now=time.time(),
             members=[
-                Member(each.id, self._name(each), each.readings[0], each.readings[-1], each.allows_anonymous)
+                Member(each.id, self._name(each), each.readings[0], _last_reading(each), each.allows_anonymous)
                 for each in present
             ],
             absent=[self._absent(each) for each in absent],
@@ -325,6 +325,12 @@ def _merged(gaps: Iterable[tuple[str, str]]) -> list[str]:
     for what, reason in gaps:
         by_reason.setdefault(reason, {})[what] = None
     return [f"{', '.join(what)} ({reason})" for reason, what in by_reason.items()]
+
+
+def _last_reading(subject: _Subject) -> Reading:
+    """Only the status reports a required observer that has failed, and it needs no admin permission."""
+    last = subject.readings[-1]
+    return replace(last, refusal=last.refusal or (subject.visit.refusal if subject.visit else ""))
 
 
 def _label(subject: _Subject) -> str:

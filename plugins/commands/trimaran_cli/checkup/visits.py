@@ -43,7 +43,7 @@ class Visit:
     """What one URL reported. `reading` is None if neither Status nor /metrics responded. IDs are 0 if unknown.
 
     `peers` tells for other members, by ID, whether this one is connected to them. `alarms` is None if unknown.
-    `has_timed_out` and `is_denied` refer to Status.
+    `has_timed_out` and `is_denied` refer to Status, and `refusal` is its reason for refusing writes.
     """
 
     url: str
@@ -52,6 +52,7 @@ class Visit:
     reading: Reading | None = None
     peers: dict[int, bool] = field(default_factory=dict)
     alarms: list[Alarm] | None = None
+    refusal: str = ""
     status_error: str = ""
     has_timed_out: bool = False
     is_denied: bool = False
@@ -93,6 +94,7 @@ class Visitor:
             visit.member_id, visit.cluster_id = status.header.member_id, status.header.cluster_id
             visit.reading = visit.reading or readings.from_status(status, trio.current_time())
             visit.alarms = [Alarm(int(each[1] or 0), each[2]) for each in map(_ALARM.search, status.errors) if each]
+            visit.refusal = readings.refusal_in(status)
         return visit
 
     async def _status(self, visit: Visit) -> pb.StatusResponse | None:

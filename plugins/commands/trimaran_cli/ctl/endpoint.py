@@ -15,7 +15,7 @@ import trio
 from google.protobuf.message import Message
 
 from trimaran.api import messages as pb
-from trimaran.api.errors import ApiError, PermissionDenied
+from trimaran.api.errors import ApiError, PermissionDenied, UserEmpty
 from trimaran_cli.ctl.denials import profile_step, show_profile_step
 from trimaran_cli.ctl.exits import EXIT_ERROR, Failed
 from trimaran_cli.ctl.flags import Settings, command
@@ -26,6 +26,7 @@ from trimaran_cli.ctl.printer_fields import fields_of
 from trimaran_cli.ctl.session import call, members_of, run, text_of
 from trimaran_cli.ctl.values import Int64
 from trimaran_client.remote.connecting import RemoteClient
+from trimaran_diagnostics.checkup.readings import refusal_in
 
 M = TypeVar("M", bound=Message)
 
@@ -95,7 +96,7 @@ class Health:
 @command("health")
 @cluster_flag
 def health(settings: Settings, words: tuple[str, ...], cluster: bool) -> None:  # noqa: ARG001 - ignored by etcdctl
-    """Check whether each endpoint can serve a read, and whether there are alarms."""
+    """Check whether each endpoint can serve a read, and whether it has alarms or refuses writes."""
 
     async def work(client: RemoteClient) -> list[Health]:
         return await _all(client, await endpoints_of(client, settings, cluster), settings, _health)
@@ -137,7 +138,7 @@ async def _health(client: RemoteClient, endpoint: str, url: str) -> Health:
         show_profile_step(failure)
     took = duration(trio.current_time() - began)
     if not error:
-        error = await _alarms(client, url)
+        error = await _alarms(client, url) or await _refusal(client, url)
     return Health(endpoint, not error, took, error)
 
 
@@ -149,6 +150,17 @@ async def _alarms(client: RemoteClient, url: str) -> str:
         return "Unable to fetch the alarm list"
     names = [pb.AlarmType.Name(each.alarm) if each.alarm in (1, 2) else "UNKNOWN" for each in response.alarms]
     return f"Active Alarm(s): {' '.join(names)} " if names else ""
+
+
+async def _refusal(client: RemoteClient, url: str) -> str:
+    """Why the member refuses writes. A standby that only makes them wait is healthy, or it would never be sent one."""
+    try:
+        status = await call(client, "Maintenance/Status", pb.StatusRequest(), pb.StatusResponse, endpoint=url)
+    except (PermissionDenied, UserEmpty):
+        return ""  # some releases of etcd show it only to root
+    except ApiError:
+        return "Unable to fetch the status"
+    return (reason := refusal_in(status)) and f"writes are refused: {reason}"
 
 
 def _show_health(form: str, found: list[Health]) -> None:

@@ -142,6 +142,9 @@ class MaintenanceService:
     def _errors(self) -> list[str]:
         member = self._member
         problems = [] if member.has_leader else [errors.NoLeader().text]
+        observers, gate = self._pipeline.observers, member.gate
+        if refusal := gate.reason if gate.is_refusing else observers and observers.problem:
+            problems.append(errors.WRITES_REFUSED + refusal)
         # Formatted like Go's message: etcdctl and dashboards show this text unchanged.
         return problems + [
             f"memberID:{member_id} alarm:{_alarm_name(alarm)}" for alarm, member_id in member.machine.alarms.active()

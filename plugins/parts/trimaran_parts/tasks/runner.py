@@ -101,8 +101,8 @@ class Runner:
     async def _at_stop(self, finish: Callable[[Client, bool], Awaitable[None]]) -> None:
         """Run the task's last step, even if the task has never run here: the other members may be stopping too."""
         self._is_dismissed = False
-        is_leader = self._node.member.is_leader
-        if (error := await self._run_once(lambda client: finish(client, is_leader), _AT_STOP_S)) is not None:
+        is_leader, limit_s = self._node.member.is_leader, getattr(self.task, "at_stop_s", _AT_STOP_S)
+        if (error := await self._run_once(lambda client: finish(client, is_leader), limit_s)) is not None:
             self.reports.failed(error)
 
     async def _serve_one_term(self) -> None:

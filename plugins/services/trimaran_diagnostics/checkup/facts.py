@@ -93,6 +93,9 @@ class Reading:
     has_leader: bool | None = None
     is_leader: bool = False
     are_writes_stalled: bool = False
+    #: Why it refuses writes, and why it makes them wait.
+    refusal: str = ""
+    pause: str = ""
     is_repairing: bool = False
     repairs: int = 0
     #: How long the member's comparisons with the others have been incomplete.

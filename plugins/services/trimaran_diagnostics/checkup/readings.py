@@ -12,6 +12,7 @@ from dataclasses import replace
 from typing import Any
 
 from trimaran.api import messages as pb
+from trimaran.api.errors import WRITES_REFUSED
 from trimaran_diagnostics.checkup.facts import (
     SLOW_SYNC_S,
     Backup,
@@ -130,6 +131,11 @@ def from_status(status: pb.StatusResponse, at: float) -> Reading:
     )
 
 
+def refusal_in(status: pb.StatusResponse) -> str:
+    """Why the member refuses writes; "" if its status names no such reason."""
+    return next((each.removeprefix(WRITES_REFUSED) for each in status.errors if each.startswith(WRITES_REFUSED)), "")
+
+
 def from_description(text: str, at: float) -> tuple[Reading, list[str]]:
     """Parse a member's description, and list the problems with its certificate files. Raises ValueError for another format."""
     try:
@@ -152,6 +158,8 @@ def _described(fields: Mapping[str, Any], at: float) -> Reading:
         reading = _with_plugins(reading, fields["plugins"])
     return replace(
         reading,
+        refusal=_text(fields.get("refusal", "")),  # these two since release 0.8
+        pause=_text(fields.get("pause", "")),
         is_compacting=fields["is_compacting"],
         uptime_s=float(fields["uptime_s"]),
         earlier=None if counters is None else Earlier(float(earlier["age_s"]), counters),

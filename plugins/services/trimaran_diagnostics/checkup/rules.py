@@ -124,6 +124,10 @@ def _alarms(facts: Facts) -> Iterator[Finding]:
 
 
 def _writes(facts: Facts) -> Iterator[Finding]:
+    for each in facts.members:
+        if each.last.refusal:
+            step = "do what the evidence and the member's log say, and check the result with `trimaran endpoint health`"
+            yield Finding(Severity.CRITICAL, f"member {each.name} refuses writes", each.last.refusal, step)
     if stalled := [each for each in facts.members if each.last.are_writes_stalled and each.last.has_leader]:
         evidence = f"trimaran_writes_stalled is 1 on {_names(stalled)}"
         step = (
@@ -425,6 +429,7 @@ def _plugins(facts: Facts) -> Iterator[Finding]:
 
 def notes(facts: Facts) -> Iterator[str]:
     """Facts that are not problems. The check `versions` covers the built-in plugins."""
+    yield from (f"writes wait on {each.name}: {each.last.pause}" for each in facts.members if each.last.pause)
     for plugin in sorted({plugin for each in facts.members for plugin in each.last.plugins}):
         versions = [(each.name, each.last.plugins[plugin]) for each in facts.members if plugin in each.last.plugins]
         if len({version for _, version in versions if not version.startswith(BUILT_IN)}) > 1:

@@ -1,11 +1,16 @@
 """Paths are made absolute by their declared type."""
 
+import threading
 from dataclasses import dataclass
 from pathlib import Path
 
+import pytest
+
 from trimaran.hooks.policy import ObserverPlugin
+from trimaran_host.shared.plan import make_plan
 from trimaran_settings.keywords import resolve, without_file
 from trimaran_settings.paths import with_absolute_paths
+from trimaran_support import locations
 
 
 @dataclass
@@ -39,3 +44,32 @@ def test_literals_and_inline_tables_are_not_paths():
 
 def test_peer_url_stays_as_written():
     assert absolute(initial_cluster="default=unix://m:1").initial_advertise_peer_urls == ("unix://m:1",)
+
+
+@pytest.mark.parametrize(
+    "keywords",
+    [
+        {"backup_url": "release/backup/app"},
+        {"tasks": "backup", "plugin_options": {"tasks.backup": {"url": "release/backup/app"}}},
+        {"tasks": "backup", "plugin_option": ["tasks.backup.url=release/backup/app"]},
+    ],
+)
+def test_links_in_a_backup_path_are_resolved_for_the_host_but_not_for_its_terms(tmp_path, monkeypatch, keywords):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "release").mkdir(), (tmp_path / "shared").mkdir()
+    (tmp_path / "release/backup").symlink_to("../shared")
+    assert absolute(**keywords).plugin_options["tasks.backup"]["url"] == f"{tmp_path}/shared/app"
+    assert make_plan("data", keywords).terms.settings["tasks.backup.url"] == f"{tmp_path}/release/backup/app"
+
+
+def test_dangling_link_and_hanging_file_system_leave_a_path_unchanged(tmp_path, monkeypatch):
+    (tmp_path / "volume").symlink_to("not mounted")
+    assert locations.without_links(f"{tmp_path}/volume/app") == f"{tmp_path}/volume/app"
+    (tmp_path / "not mounted").mkdir()
+    responds = threading.Event()
+    with monkeypatch.context() as patched:
+        patched.setattr(locations, "_RESOLVE_S", 0.01)
+        patched.setattr(locations.os.path, "exists", lambda _: responds.wait())
+        found = locations.without_links(f"{tmp_path}/volume/app")
+        responds.set()
+    assert found == f"{tmp_path}/volume/app"

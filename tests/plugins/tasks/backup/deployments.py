@@ -22,7 +22,7 @@ from trimaran_backup.errors import ArchiveError, UnusableError
 from trimaran_backup.files import write_head, write_note
 from trimaran_backup.latest import latest_folder
 from trimaran_backup.names import AGES, ArchiveFile, FileKind, FolderName
-from trimaran_backup.ownership import HEARTBEAT_S, Ownership, Verdict
+from trimaran_backup.ownership import HEARTBEAT_S, SILENCE_S, YIELD_S, Ownership, Verdict
 from trimaran_backup.run import Position
 from trimaran_backup.superseded import delete_superseded
 from trimaran_backup.tenure import Source, State, Tenure
@@ -30,6 +30,8 @@ from trimaran_support.journal import Point
 
 #: `rollback` starts an old disk again, and `copy` duplicates one.
 ORDERLY = ("start", "stop", "stop", "rollback", "copy")
+#: The standbys that are running reach their limit: they are forgotten workers, or their predecessors stop late.
+LATE = ("start", "five minutes", "stop")
 FAULTS = ("kill", "pause", "cut off", "outage")
 RETENTION_S = 40
 
@@ -88,6 +90,10 @@ class Container:
         self.paused_until = self.cut_off_until = self.settled_at = 0
         self.archive = Folder(world.files, self._before_request)
         self.ownership = None
+        #: A shell only reads.
+        self.writes = "five minutes" not in world.events or world.random.random() < 0.7
+        #: Whether it has been a standby for five minutes.
+        self.is_late = False
 
     def _before_request(self):
         world = self.world
@@ -98,6 +104,7 @@ class Container:
 
     def _boot(self):
         if self.disk is not None and self.disk.tenure.state is not State.DISPLACED:
+            self.disk.tenure = self.disk.tenure._replace(is_yielding=False)
             self._own()
             try:
                 if not returning.is_behind(self.ownership):
@@ -151,23 +158,37 @@ class Container:
             self._boot()
         ownership = self.ownership
         if self.disk.tenure.state is State.STANDBY:
-            verdict = ownership.contend(world.now)
-            if verdict is Verdict.CLAIMED:
-                ownership.gate.open()
-            elif verdict is Verdict.OUTDATED:
-                self.disk = self._restored(ownership.pulse)
-                self._own()
+            self._stand_by()
             return
-        if self.accepts_writes and world.random.random() < 0.3:
+        if self.writes and self.accepts_writes and world.random.random() < 0.3:
             self.disk.writes.append(next(world.numbers))
             world.acknowledged.add(self.disk.writes[-1])
         if world.now >= self.settled_at + HEARTBEAT_S:
             ownership.settle(world.now)
             self.settled_at = world.now
         folder = self._upload()
+        if ownership.is_current:
+            world.owned_at = world.now
         if is_last and ownership.is_current:
             self._expire(folder)
             ownership.close(folder)
+
+    def _stand_by(self):
+        world, ownership = self.world, self.ownership
+        if self.is_late:
+            ownership.update(is_yielding=True)
+        owned_at, swapped_at = world.owned_at, ownership.tenure.silent
+        verdict = ownership.contend(world.now, has_waiting_write=self.writes)
+        if self.is_late and verdict in (Verdict.CLAIMED, Verdict.OUTDATED) and ownership.pulse != swapped_at:
+            world.late_takeovers += 1
+            assert self.writes, "a forgotten shell has taken over"
+            assert world.now >= owned_at + YIELD_S, "a forgotten worker has left a new container no time"
+        if verdict is Verdict.CLAIMED:
+            ownership.gate.open()
+            self.is_late = False
+        elif verdict is Verdict.OUTDATED:
+            self.disk = self._restored(ownership.pulse)
+            self._own()
 
     def _upload(self):
         world, disk, own = self.world, self.disk, self.disk.tenure.folder_id
@@ -218,10 +239,14 @@ class World:
     """`run` raises AssertionError if a promise is broken."""
 
     def __init__(self, seed, events):
-        self.random, self._events, self.numbers = Random(seed), events, count(1)
-        self.now, self.outage_until, self.expired = 1000, 0, 0
+        self.random, self.events, self.numbers = Random(seed), events, count(1)
+        self.now, self.outage_until, self.expired, self.late_takeovers = 1000, 0, 0, 0
+        #: When an owner last wrote its head.
+        self.owned_at = 0
         self.files, self.archived, self.acknowledged, self.warnings = {}, {}, set(), []
         self.running, self._disks = [], []
+        #: Events per second. A late standby takes over only after a quiet time.
+        self._rate = 0.06 if "five minutes" in events else 0.15
 
     def next_restore(self):
         archive = Folder(self.files)
@@ -233,15 +258,27 @@ class World:
 
     def run(self, seconds=300):
         for _ in range(seconds):
-            self.now += 1
-            if self.random.random() < 0.15:
-                self._happen(self.random.choice(self._events))
-            for each in self.random.sample(self.running, len(self.running)):
-                each.tick()
+            self._second(may_happen=True)
+        if not set(self.events) & set(FAULTS):
+            self._check_writes_resume()
         self.now += 100
         while self.running:
             self._end(self.running[0], is_clean=True)
         self._check_end()
+
+    def _second(self, *, may_happen):
+        self.now += 1
+        if may_happen and self.random.random() < self._rate:
+            self._happen(self.random.choice(self.events))
+        for each in self.random.sample(self.running, len(self.running)):
+            each.tick()
+
+    def _check_writes_resume(self):
+        for _ in range(int(2 * (SILENCE_S + YIELD_S))):
+            if any(each.accepts_writes for each in self.running) or not any(each.writes for each in self.running):
+                return
+            self._second(may_happen=False)
+        raise AssertionError("a write waits forever")
 
     def _happen(self, event):
         random = self.random
@@ -251,6 +288,9 @@ class World:
             self.running.append(Container(self, self._disks.pop(random.randrange(len(self._disks)))))
         elif event == "copy" and self._disks:
             self._disks.append(deepcopy(random.choice(self._disks)))
+        elif event == "five minutes":
+            for each in self.running:
+                each.is_late = each.ownership is not None and each.disk.tenure.state is State.STANDBY
         elif event == "outage":
             self.outage_until = self.now + random.randrange(40)
         elif self.running and event in ("stop", "kill"):
@@ -269,7 +309,7 @@ class World:
         archive = Folder(self.files)
         latest = latest_folder(archive, Root(listing(archive)), self.warnings.append)
         restored = set(self.archived[latest.folder_id] if latest else [])
-        if not set(self._events) & set(FAULTS):
+        if not set(self.events) & set(FAULTS):
             assert self.acknowledged <= restored, "an acknowledged write is lost"
         reported = {write for name, writes in self.archived.items() for write in writes if name in str(self.warnings)}
         assert {write for each in self.archived.values() for write in each} <= restored | reported, "a loss is silent"

@@ -4,7 +4,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from tests.plugins.tasks.backup.deployments import FAULTS, ORDERLY, World
+from tests.plugins.tasks.backup.deployments import FAULTS, LATE, ORDERLY, World
 from tests.system.mutations.inject import Mutation, mutated
 from trimaran_backup import returning, superseded
 
@@ -37,10 +37,18 @@ def test_no_archived_write_is_lost_silently(events):
     assert any("backup_displaced" in str(each.warnings) for each in worlds) == (events != ORDERLY)
 
 
+@pytest.mark.parametrize("events", [LATE * 3 + ORDERLY, LATE * 3 + FAULTS], ids=["orderly", "with faults"])
+def test_late_standby_takes_over_only_for_a_write_and_after_a_new_one_could(events):
+    assert sum(each.late_takeovers for each in run_all(events)) > 2
+
+
 @pytest.mark.parametrize(
     ("function", "old", "new", "events"),
     [
-        (OWNERSHIP + "contend", "not (owner.has_closed or is_silent)", "False", ORDERLY),
+        (OWNERSHIP + "contend", "0.0 if owner.has_closed else SILENCE_S", "0.0", ORDERLY),
+        (OWNERSHIP + "contend", "has_waiting_write and ", "", LATE),
+        (OWNERSHIP + "contend", "needed_s + YIELD_S", "needed_s", LATE),
+        (OWNERSHIP + "contend", "has_waiting_write and ", "False and ", LATE),
         (OWNERSHIP + "contend", "if self.is_outdated(root)", "if False", ORDERLY),
         (OWNERSHIP + "_claim", "set(after.claims) - {claim, *root.claims}", "False", ORDERLY),
         (OWNERSHIP + "is_behind", "is_old_copy or ", "", ORDERLY),
@@ -53,5 +61,8 @@ def test_no_archived_write_is_lost_silently(events):
     ],
 )
 def test_injected_bug_is_found(function, old, new, events):
-    with mutated(Mutation(old, function, old, new)), pytest.raises(AssertionError, match=r"lost|silent|expiry"):
+    with (
+        mutated(Mutation(old, function, old, new)),
+        pytest.raises(AssertionError, match=r"lost|silent|expiry|forgotten|forever"),
+    ):
         run_all(events)

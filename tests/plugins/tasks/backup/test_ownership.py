@@ -9,7 +9,6 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from unittest.mock import Mock
 
-import httpx
 import pytest
 import trio
 import trio.testing
@@ -20,11 +19,12 @@ from tests.compatibility.released.released_build import package_path, released_b
 from tests.plugins.client.embedded.programs import DEADLINE_S
 from tests.plugins.client.host.shared.hosts import holding, hosts, replace_host, until
 from tests.plugins.tasks.backup.live import archived, cli, logged, newest_catalog, remove_claims
+from tests.plugins.tasks.backup.overlapping import AUTO, cut_off, node, run
 from trimaran import StorageError, errors, open_node_blocking, open_store_blocking
 from trimaran.api.messages import Member
 from trimaran.node import WriteGate
 from trimaran.runtime.storage.repair_files import member_info, write_peers
-from trimaran_backup import archiver, keeper, ownership, reviews, standby, starting, tenure
+from trimaran_backup import keeper, ownership, reviews, standby, tenure
 from trimaran_backup.about import read_about
 from trimaran_backup.directory import Directory
 from trimaran_backup.errors import ArchiveError
@@ -37,47 +37,7 @@ from trimaran_host.shared.decision import Facts
 from trimaran_host.shared.plan import make_plan
 from trimaran_support import swapping
 
-AUTO = {"backup_url": "backup", "backup_restore": True}
-
-
-@pytest.fixture(autouse=True)
-def _in_folder(tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(archiver, "STOP_S", 200.0)
-    monkeypatch.setattr(archiver, "RETRY_PAUSES_S", (0.0, 0.0))
-    monkeypatch.setattr(starting, "_LISTING_S", 200.0)
-    monkeypatch.setattr(starting, "_FIRST_LOOK_S", 200.0)
-    monkeypatch.setattr(restore_check, "LIMIT_S", 200.0)
-    monkeypatch.setattr(ownership, "HEARTBEAT_S", 0.1)
-    monkeypatch.setattr(ownership, "SILENCE_S", 1e9)
-    monkeypatch.setattr(standby, "POLL_S", 0.05)
-
-
-def node(name, **settings):
-    return open_node_blocking(data_dir=name, **AUTO | settings)
-
-
-def run(name, **settings):
-    with node(name, **settings) as store:
-        return store.increment("runs")
-
-
-@contextmanager
-def cut_off(monkeypatch):
-    """The store that opens in the block neither beats nor looks at the archive, until the yielded event is set."""
-
-    def gated(function):
-        async def wait_first(run):
-            await run.in_thread(connected.wait)
-            await function(run)
-
-        return wait_first
-
-    connected = threading.Event()
-    with monkeypatch.context() as patched:
-        patched.setattr(keeper, "watch", gated(keeper.watch))
-        patched.setattr(keeper, "beat", gated(keeper.beat))
-        yield connected
+pytestmark = pytest.mark.usefixtures("quick_archive")
 
 
 def test_standby_changes_nothing_and_continues_in_place_when_the_owner_closes(tmp_path, caplog):
@@ -116,17 +76,6 @@ def test_node_with_outdated_data_keeps_refusing_until_its_next_start(caplog):
             with pytest.raises(errors.ApiError, match=r"writes are refused: .* has newer data"):
                 new.put("k", b"")
     assert (run("new"), len(logged(caplog, "backup_set_aside"))) == (2, 1)
-
-
-def test_standby_gives_up_after_its_limit_and_never_claims(tmp_path, monkeypatch):
-    monkeypatch.setattr(standby, "LIMIT_S", 0.2)
-    with node("old") as old, node("shell", listen_client_urls="http://127.0.0.1:0") as shell:
-        with pytest.raises(errors.ApiError, match="it has been a standby"):
-            shell.put("k", b"")
-        old.close()
-        for path in ("health", "readyz"):
-            assert httpx.get(f"{shell.client_urls[0]}/{path}", trust_env=False).status_code == 503
-        assert run("new") == 1
 
 
 def test_owner_that_was_cut_off_is_displaced_and_keeps_its_writes_restorable(tmp_path, monkeypatch, caplog):
@@ -561,15 +510,6 @@ def test_member_of_a_cluster_needs_no_claim_of_its_own(tmp_path):
         trio.run(restore_check.require_current, plan, plan.terms, Facts())
     write_peers(tmp_path / "old", [member_info(Member(ID=number)) for number in (1, 2)])
     trio.run(restore_check.require_current, plan, plan.terms, Facts())
-
-
-def test_start_without_backup_restore_forgets_that_a_standby_gave_up(tmp_path, monkeypatch):
-    monkeypatch.setattr(standby, "LIMIT_S", 0.2)
-    with node("old"), pytest.raises(errors.ApiError, match="it has been a standby"):
-        run("new")
-    assert read_tenure(tmp_path / "new").has_given_up
-    run("new", backup_restore=False)
-    assert not read_tenure(tmp_path / "new").has_given_up
 
 
 def test_node_is_not_replaced_while_an_earlier_client_remains(monkeypatch):

@@ -6,6 +6,7 @@ import uuid
 from contextlib import closing
 
 import pytest
+import trio
 
 from tests.plugins.commands.s3_server import BUCKET, environment, faulty_proxy, seaweedfs
 from tests.plugins.tasks.backup.live import (
@@ -17,14 +18,18 @@ from tests.plugins.tasks.backup.live import (
     newest_catalog,
     observed,
     restored,
+    snapshots,
 )
 from tests.system.cluster.harness import wait_for
 from trimaran import StorageError, StoreConflictError, open_store_blocking
+from trimaran_backup import pacing, reviews
 from trimaran_backup import s3 as s3_destination
 from trimaran_backup.destination import listing
 from trimaran_backup.errors import ArchiveError
+from trimaran_backup.ranges import Target
 from trimaran_backup.urls import open_destination
 from trimaran_client import open_node_blocking
+from trimaran_support.s3 import new_client
 
 pytestmark = pytest.mark.long
 
@@ -180,3 +185,54 @@ def test_empty_store_restores_itself_but_not_from_a_missing_bucket(tmp_path, url
             assert node.increment("runs") == runs
     with pytest.raises(StorageError, match="cannot restore the backup"):
         open_node_blocking(data_dir=tmp_path / "new", backup_url="s3://missing/app/", backup_restore=True)
+
+
+def files_of_the_latest_point(url):
+    catalog = newest_catalog(url)
+    return len(catalog.ranges[-1].plan(Target()).changes) if catalog and catalog.ranges else 0
+
+
+@pytest.mark.parametrize("is_automatic", [True, False])
+def test_many_files_make_a_snapshot_due_only_for_an_automatic_restore(tmp_path, url, monkeypatch, is_automatic):
+    """No review is due by time, so the uploads have to ask for them."""
+
+    async def review(self, position, real=reviews.Reviews._review):
+        await real(self, position)
+        return 1e9
+
+    def write_more():
+        node.increment("writes")
+        return len(snapshots(newest_catalog(url))) > 2 or files_of_the_latest_point(url) > 30
+
+    monkeypatch.setattr(pacing, "_FILES_MIN", 5)
+    monkeypatch.setattr(reviews, "_REVIEW_FILES", 4)
+    monkeypatch.setattr(reviews.Reviews, "_review", review)
+    with archiving(tmp_path / "data", url, backup_restore=is_automatic, backup_interval="0.1s") as node:
+        archived(url)
+        wait_for("snapshots or files", write_more, 120)
+        assert (len(snapshots(newest_catalog(url))) > 1) == is_automatic
+
+
+def test_short_runs_on_one_volume_save_a_snapshot_after_many_files(tmp_path, url, monkeypatch):
+    monkeypatch.setattr(pacing, "_FILES_MIN", 3)
+    monkeypatch.setattr(reviews.Reviews, "repeat", staticmethod(trio.sleep_forever))
+    for _ in range(6):
+        with archiving(tmp_path / "data", url, backup_restore=True) as node:
+            node.increment("runs")
+    assert files_of_the_latest_point(url) < 3
+
+
+def test_larger_state_waits_for_more_files():
+    assert [pacing.files_per_snapshot(size) for size in (0, 6400 << 10, 1 << 30)] == [100, 100, 16384]
+
+
+def test_dates_are_parsed_as_boto3_parses_them(s3):
+    with s3.client() as plain, closing(new_client()) as ours:
+        listed, headed = (
+            [call(each) for each in (plain, ours)]
+            for call in (
+                lambda client: client.list_objects_v2(Bucket=BUCKET, Prefix="ready")["Contents"][0]["LastModified"],
+                lambda client: client.head_object(Bucket=BUCKET, Key="ready")["LastModified"],
+            )
+        )
+    assert (listed[0], headed[0]) == (listed[1], headed[1])

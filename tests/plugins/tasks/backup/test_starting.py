@@ -8,6 +8,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from functools import partial
+from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
@@ -16,7 +17,10 @@ from tests import servers
 from tests.plugins.tasks.backup.live import archived, cli, newest_catalog, older_store
 from tests.system.cluster.harness import wait_for
 from trimaran import ConfigError, StorageError, StoreConflictError, open_node_blocking, open_store_blocking
+from trimaran.hooks.loader import Plugins
+from trimaran.node import NodeConfig
 from trimaran_backup import archiver, ownership, standby, starting
+from trimaran_backup.directory import Directory
 from trimaran_host.shared.run_directory import RunDirectory
 from trimaran_host.shared.terms import Terms
 
@@ -333,3 +337,45 @@ def test_older_one_off_container_with_few_writes_does_not_supersede_the_running_
         site.increment("runs"), site.increment("runs")
     with pytest.raises(StorageError, match="has outlived it"):
         container(settings)
+
+
+def test_store_does_not_start_empty_beside_a_folder_that_is_not_current(settings, tmp_path):
+    """A versioned bucket may list a deleted folder. That looks like another store's, so the real one stays aside."""
+    (tmp_path / "backup/001-c1-0000000a").mkdir(parents=True)
+    assert "has no continuous backup" in cli("backup", "status", "backup", exit_code=1).stderr
+    container(settings, backup_restore=False)
+    assert "/001-" not in cli("backup", "status", "backup").stdout
+    with pytest.raises(StorageError, match=r"no folder of .* is current, but .*/002-.* has a backup"):
+        container(settings)
+    assert "/002-" in cli("snapshot", "restore", "backup", "--data-dir", "box/data", "--if-needed", exit_code=1).stderr
+    cli("snapshot", "restore", *tmp_path.glob("backup/002-*"), "--data-dir", "box/data")
+    assert [container(settings), container(settings)] == [2, 3]
+
+
+def test_emptied_folder_that_still_has_its_claim_is_shown_as_damaged(settings, tmp_path):
+    container(settings)
+    for file in list(tmp_path.glob("backup/001-*/*")):
+        file.unlink()
+    assert "no usable full snapshot" in cli("backup", "status", "backup", exit_code=1).stdout
+
+
+def test_restore_lists_its_folder_once(settings, monkeypatch):
+    def pages(folder, real=Directory.pages):
+        listed.append(str(folder))
+        return real(folder)
+
+    container(settings)
+    listed = []
+    monkeypatch.setattr(Directory, "pages", pages)
+    assert starting.restore_if_needed("backup", NodeConfig(data_dir=Path("new")), Plugins(), None, may_wait=True)
+    assert sum("/001-" in each for each in listed) == 1
+
+
+def test_backup_continues_after_the_link_to_it_is_deleted(settings, tmp_path):
+    (tmp_path / "backup").mkdir()
+    (tmp_path / "link").symlink_to("backup")
+    with open_node_blocking(**settings | {"backup_url": "link"}) as node:
+        (tmp_path / "link").unlink()
+        node.increment("runs")
+    shutil.rmtree("box")
+    assert container(settings) == 2

@@ -1,0 +1,36 @@
+"""Stores in this process that share one archive, in the test's working directory."""
+
+import threading
+from contextlib import contextmanager
+
+from trimaran import open_node_blocking
+from trimaran_backup import keeper
+
+AUTO = {"backup_url": "backup", "backup_restore": True}
+
+
+def node(name, **settings):
+    return open_node_blocking(data_dir=name, **AUTO | settings)
+
+
+def run(name, **settings):
+    with node(name, **settings) as store:
+        return store.increment("runs")
+
+
+@contextmanager
+def cut_off(monkeypatch):
+    """The store that opens in the block neither beats nor looks at the archive, until the yielded event is set."""
+
+    def gated(function):
+        async def wait_first(run):
+            await run.in_thread(connected.wait)
+            await function(run)
+
+        return wait_first
+
+    connected = threading.Event()
+    with monkeypatch.context() as patched:
+        patched.setattr(keeper, "watch", gated(keeper.watch))
+        patched.setattr(keeper, "beat", gated(keeper.beat))
+        yield connected
