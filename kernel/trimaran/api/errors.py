@@ -581,7 +581,7 @@ class NotRecording(StatusError):
         return NotRecording, (self.text,)
 
 
-#: Begins the error of a member that accepts no writes until its operator acts. Its status has the same text.
+#: Begins an entry of a status's `errors` that says why the member refuses writes.
 WRITES_REFUSED: Final = "trimaran: writes are refused: "
 
 

@@ -141,7 +141,9 @@ class _Host:
         #: A client closes a connection just before it leaves, and so does a successor before it takes over.
         self._disconnected = threading.Event()
         self._pause_s_max = POLL_S
+        #: Whether its stop waits for the backup's first snapshot. It then holds the lock until it exits.
         self._is_saving = False
+        self._saving_lock: LockFile | None = None
         self._watcher = Participant(run, terms, self.lock.fileno())
 
     async def run(self, resolved: Resolved) -> None:
@@ -199,7 +201,9 @@ class _Host:
     def _on_long_stop(self) -> None:
         self._is_saving = True
         try:
-            self._saving_lock = self._run.try_lock(self._run.saving_lock)  # until the process exits
+            while (lock := self._run.try_lock(self._run.saving_lock)) is None:  # a client's probe holds it for a moment
+                time.sleep(_PAUSE_S_MIN)
+            self._saving_lock = lock
         except (OSError, StartupError) as error:
             _LOG.warning("the last client may not wait for the backup: %s", error)
 

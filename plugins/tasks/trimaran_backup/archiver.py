@@ -18,7 +18,7 @@ from trimaran.hooks.tasks import Family, TaskOptions, counter, gauge
 from trimaran_backup import keeper
 from trimaran_backup.changes import Changes
 from trimaran_backup.errors import ArchiveError
-from trimaran_backup.first_snapshot import patience
+from trimaran_backup.first_snapshot import extendable
 from trimaran_backup.launcher import FIRST_SNAPSHOT_S, Launcher
 from trimaran_backup.options import BackupOptions
 from trimaran_backup.ownership import Ownership
@@ -113,7 +113,7 @@ class Archiver:
             position = await self._patiently(changes.flush)
             if is_leader:
                 if position is None or position.folder_id != self._memory.complete_id:
-                    async with patience(run, limit, STOP_S) as on_first_snapshot:
+                    async with extendable(run, limit, STOP_S) as on_first_snapshot:
                         position = await self._patiently(partial(complete, on_first_snapshot))
                 await record_ages(run, position.folder)
                 needs_review = not self._memory.is_reviewed

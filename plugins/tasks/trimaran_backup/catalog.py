@@ -201,8 +201,8 @@ def catalogs(destination: Destination, clock: Clock | None = None) -> list[Catal
     found = [Catalog.read(destination, clock)] if _parsed(root.names) else []
     for name in root.folders.values():
         catalog = Catalog.read(destination.folder(str(name)), clock)
-        # A versioned bucket may still list a folder that was deleted. If a note names it, its files are missing.
-        if catalog.tip or root.notes_of(name.id) or listing(catalog.folder):
+        # A versioned bucket may still list a folder that was deleted. But the owner's folder must not be empty.
+        if catalog.tip or root.claim_of(name.id) in root.claims[-1:] or listing(catalog.folder):
             found.append(catalog)
     if not found:
         raise ArchiveError(

@@ -17,7 +17,7 @@ class Launcher:
         restart: stops the node, because its next start has newer data. None if the node cannot be restarted.
         swaps: its clients outlast that restart, so the newer data is restored beforehand.
         is_handing_over: whether another node will continue in the same directory after this one's stop. It may block.
-        on_long_stop: called when this stop may take FIRST_SNAPSHOT_S longer, so that the program extends its own limits.
+        on_long_stop: tells the program that this stop may take FIRST_SNAPSHOT_S longer than its usual limits. It may block.
         upload_now: set by the running task. Call it on the node's thread.
     """
 

@@ -145,8 +145,11 @@ class Ownership:
         self._silent_s = self._silent_s + min(now - self._seen_at, _GAP_S_MAX) if is_counted else 0.0
         self.owner, self._seen, self._seen_at, self._is_watching = owner.folder, owner, now, True
         self._has_seen_owner |= not owner.has_closed
-        if self._has_heard and (source := self.tenure.source) and not source.note:
-            self.update(has_heard_owner=True)
+        if (source := self.tenure.source) and not source.note:  # a copy by hand
+            if first := self.tenure.first_pulse:
+                self.update(has_heard_owner=self.tenure.has_heard_owner or owner.has_closed or owner.pulse != first)
+            elif not owner.has_closed:
+                self.update(first_pulse=owner.pulse)
         return root, owner
 
     @property
@@ -209,7 +212,9 @@ class Ownership:
         if set(after.claims) - {claim, *root.claims} or not is_still_free():
             self.destination.delete(str(claim))
             return False
-        self.update(is_essential=True, state=State.OWNER, silent="", is_yielding=False, has_heard_owner=False)
+        self.update(
+            is_essential=True, state=State.OWNER, silent="", is_yielding=False, has_heard_owner=False, first_pulse=""
+        )
         self.is_current = True
         with suppress(ArchiveError):  # the next claim deletes them
             for name in after.outdated_notes(claim):
@@ -238,7 +243,12 @@ class Ownership:
             was_current = [each.id for each in root.candidates()[-1:]] == [old]
             self.is_current, self._seen, self._is_watching = False, None, False
             source = Source(old, 0, 0, is_rewind=True) if was_current else None
-            self.update(folder_id=new_id, state=state if state is State.DISPLACED else State.CANDIDATE, source=source)
+            self.update(
+                folder_id=new_id,
+                state=state if state is State.DISPLACED else State.CANDIDATE,
+                source=source,
+                first_pulse="",
+            )
 
     def is_behind(self, root: Root) -> bool:
         """Whether another store, or a later copy of this directory, has become current since this one was."""

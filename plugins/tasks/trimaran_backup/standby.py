@@ -104,7 +104,9 @@ class Standby:
             if verdict is Verdict.OUTDATED:
                 await self._catch_up()
             elif self._failed_claims == _CLAIMS_MAX:
-                await _in_thread(partial(ownership.update, is_essential=True, state=State.UNCLAIMED, is_yielding=False))
+                await _in_thread(
+                    partial(ownership.update, is_essential=True, state=State.UNCLAIMED, silent="", is_yielding=False)
+                )
                 self._log.warning(
                     "backup_not_claimed", error=ownership.problem, next_step="make the destination writable"
                 )

@@ -12,7 +12,6 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 from functools import partial
-from math import inf
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -45,6 +44,8 @@ from trimaran_tools import RestoreError
 
 #: How long a start waits for an archive that it can do without. A slower listing continues in the background.
 _LISTING_S: Final = 5.0
+#: Enough for a folder with a week of files.
+_LONG_LISTING_S: Final = 60.0
 #: After this, a start does not wait for its claim, although its writes do.
 _FIRST_LOOK_S: Final = 15.0
 
@@ -161,7 +162,8 @@ class Start:
             ownership.update(has_given_up=False, is_yielding=False)
         is_behind = tenure.state is State.DISPLACED
         # A standby may have stopped because of newer data. If a long listing were cut short, it would stop again.
-        limit_s = inf if tenure.has_given_up or tenure.silent else _LISTING_S
+        expects_newer = (tenure.has_given_up or tenure.silent) and not self._launcher.swaps
+        limit_s = _LONG_LISTING_S if expects_newer else _LISTING_S
         with trio.move_on_after(limit_s), suppress(ArchiveError):  # the task or the standby looks again
             is_behind = is_behind or await trio.to_thread.run_sync(self._compare, abandon_on_cancel=True)
         if is_behind and has_clients and not is_standby:

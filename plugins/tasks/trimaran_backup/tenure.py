@@ -12,7 +12,7 @@ from trimaran.hooks.storage import StorageError
 
 FILE: Final = "trimaran.archive"
 _FOLDER_KEY: Final = "timeline_id"
-_NEW_IN_0_8: Final = {"is_yielding": False, "has_heard_owner": False}
+_NEW_IN_0_8: Final = {"is_yielding": False, "has_heard_owner": False, "first_pulse": ""}
 
 
 class State(StrEnum):
@@ -49,6 +49,7 @@ class Tenure(NamedTuple):
     A standby that `has_given_up` refuses writes, and one that `is_yielding` lets newer ones go first (standby.py). Both
     last for as long as any of its clients remains.
     A copy by hand that `has_heard_owner` has run beside the real store, so only `backup_restore` makes it claim.
+    `first_pulse` is the first heartbeat that it saw. Its run may be too short for another, so its next run compares them.
     """
 
     folder_id: str
@@ -60,6 +61,7 @@ class Tenure(NamedTuple):
     has_given_up: bool = False
     is_yielding: bool = False
     has_heard_owner: bool = False
+    first_pulse: str = ""
 
 
 def read_tenure(data_dir: Path) -> Tenure | None:

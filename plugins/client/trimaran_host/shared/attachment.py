@@ -26,7 +26,7 @@ from trimaran_client.tasks import Tasks
 from trimaran_host.shared import decision
 from trimaran_host.shared.decision import Process, Role, Step, Store
 from trimaran_host.shared.differences import conflict, log_standing
-from trimaran_host.shared.launch import EXIT_S, launch, leave
+from trimaran_host.shared.launch import launch, leave
 from trimaran_host.shared.notices import NoticeReader
 from trimaran_host.shared.participant import POLL_S, Participant
 from trimaran_host.shared.plan import DefaultTimeout, Plan
@@ -132,7 +132,7 @@ class Attachment(Participant):
                 LOG.error("the pending change to %s cannot take effect: %s", self.run.data_dir, error)
                 await anyio.sleep(self._backoff.next_s())
 
-    async def leave(self, timeout_s: float = EXIT_S, *, is_closed: bool = True) -> None:
+    async def leave(self, timeout_s: float | None = None, *, is_closed: bool = True) -> None:
         """Leave the store. A container ends with process 1, so that one always waits for its host to stop cleanly."""
         self._visits.close()
         await leave(self, Role.LEAVING_PROGRAM if is_closed or os.getpid() == 1 else Role.EXITING_PROGRAM, timeout_s)

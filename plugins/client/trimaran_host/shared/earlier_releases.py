@@ -1,4 +1,4 @@
-"""How the terms of releases 0.5 and 0.6 differ. Their clients and hosts may run beside those of this release.
+"""How the terms of releases 0.5 and 0.6 differ. Their clients and hosts may run beside those of this release, as may 0.7's.
 
 Release 0.5 accepts only its own terms, starts no successor, and writes no record for commands. Neither release lists its
 plugins in its terms, or replaces a newer host.
@@ -33,6 +33,8 @@ def is_0_5(version: str) -> bool:
 
 def as_stated_by(version: str, settings: Mapping[str, str], *, is_server: bool) -> dict[str, str]:
     """The same settings in the terms of an earlier release."""
+    if series(version) >= [0, 7]:
+        return dict(settings)
     known = {name: text for name, text in settings.items() if not name.startswith("plugin ")}
     if not is_0_5(version):
         return known

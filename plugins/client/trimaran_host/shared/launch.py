@@ -94,8 +94,11 @@ def launched(plan: Plan, run: RunDirectory, lock: LockFile, **role: Any) -> Iter
         starter.wait()
 
 
-async def leave(client: Participant, role: Role, timeout_s: float = EXIT_S) -> None:
-    """Close the client's entry. If it was the last, wait for the host to exit, even if this task is cancelled."""
+async def leave(client: Participant, role: Role, timeout_s: float | None = None) -> None:
+    """Close the client's entry. If it was the last, wait for the host to exit, even if this task is cancelled.
+
+    By default, it waits for EXIT_S, and longer if the host is saving its backup's first snapshot.
+    """
     has_joined = client.file.is_in_place()
     client.close()
     if has_joined:
@@ -105,7 +108,7 @@ async def leave(client: Participant, role: Role, timeout_s: float = EXIT_S) -> N
 async def dismiss_host(data_dir: Path) -> None:
     """End a member that is only waiting for its next client. Call this before locking its data directory."""
     if run := _run_of_member(data_dir):
-        await _wait_for_exit(Participant(run, Terms(trimaran.__version__, {})), Role.LEAVING_PROGRAM, EXIT_S)
+        await _wait_for_exit(Participant(run, Terms(trimaran.__version__, {})), Role.LEAVING_PROGRAM, None)
 
 
 def _run_of_member(data_dir: Path) -> RunDirectory | None:
@@ -113,9 +116,8 @@ def _run_of_member(data_dir: Path) -> RunDirectory | None:
     return run if run.data_dir not in HOSTED and os.path.exists(run.member_lock) else None
 
 
-async def _wait_for_exit(process: Participant, role: Role, timeout_s: float) -> None:
-    """Wait for the host. An ordinary close waits longer if that is saving its backup's first snapshot."""
-    began, may_extend = anyio.current_time(), timeout_s == EXIT_S
+async def _wait_for_exit(process: Participant, role: Role, timeout_s: float | None) -> None:
+    began, may_extend, timeout_s = anyio.current_time(), timeout_s is None, timeout_s or EXIT_S
     try:
         with anyio.CancelScope(shield=True):
             while process.turn(role) is Step.WAIT:

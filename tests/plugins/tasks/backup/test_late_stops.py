@@ -10,8 +10,8 @@ import pytest
 
 from tests.plugins.client.embedded.programs import DEADLINE_S
 from tests.plugins.client.host.shared.hosts import replace_host, until
-from tests.plugins.tasks.backup.live import archived, cli, logged
-from tests.plugins.tasks.backup.overlapping import AUTO, node, run
+from tests.plugins.tasks.backup.live import archived, cli, logged, newest_catalog
+from tests.plugins.tasks.backup.overlapping import AUTO, cut_off, node, run
 from trimaran import connect_blocking, errors, open_store_blocking
 from trimaran.node import WriteGate
 from trimaran_backup import ownership, standby, starting
@@ -91,6 +91,7 @@ def test_host_that_yields_loads_the_last_writes_for_a_waiting_write(tmp_path):
     with node("old") as old:
         archived("backup")
         with open_store_blocking("new", timeout_s=DEADLINE_S, **AUTO) as new:
+            new.get("runs")  # only a client that has reached a host counts for the next one
             write_tenure(tmp_path / "new", read_tenure(tmp_path / "new")._replace(is_yielding=True))
             replace_host(tmp_path / "new")
             assert (new.get("runs"), is_yielding(tmp_path / "new")) == (None, True)
@@ -122,7 +123,7 @@ def test_standby_that_stopped_for_newer_data_gets_it_although_the_listing_is_slo
 def test_file_of_the_previous_release_is_read(tmp_path):
     run("data")
     tenure, fields = read_tenure(tmp_path / "data"), json.loads((tmp_path / "data" / FILE).read_text())
-    del fields["is_yielding"], fields["has_heard_owner"]
+    del fields["is_yielding"], fields["has_heard_owner"], fields["first_pulse"]
     (tmp_path / "data" / FILE).write_text(json.dumps(fields))
     assert read_tenure(tmp_path / "data") == tenure
 
@@ -203,6 +204,20 @@ def test_copy_that_has_heard_the_owner_never_claims(tmp_path, caplog, make_copy)
     assert run("laptop", backup_restore=False) == 101
     assert logged(caplog, "backup_not_current")
     assert [run("production"), run("next")] == [3, 4]
+
+
+def test_copy_whose_run_is_shorter_than_a_heartbeat_compares_with_its_next_run(tmp_path, monkeypatch):
+    with node("production") as production:
+        archived("backup")
+        production.increment("runs"), production.increment("runs")
+        archived("backup")
+        restore_earlier()
+    with cut_off(monkeypatch) as connected, node("production", backup_interval="1h") as production:
+        until(lambda: newest_catalog("backup").head and not list(tmp_path.glob("backup/closed-*")))
+        assert run("laptop", backup_restore=False) == 2
+        connected.set()
+    assert run("laptop", backup_restore=False) == 3
+    assert (read_tenure(tmp_path / "laptop").has_heard_owner, run("next")) == (True, 3)
 
 
 def test_copy_that_has_heard_the_owner_claims_with_backup_restore_or_another_url(tmp_path, caplog):

@@ -359,6 +359,13 @@ def test_emptied_folder_that_still_has_its_claim_is_shown_as_damaged(settings, t
     assert "no usable full snapshot" in cli("backup", "status", "backup", exit_code=1).stdout
 
 
+def test_emptied_folder_of_another_store_does_not_fail_the_status(settings, tmp_path):
+    container(settings), container(settings, backup_restore=False)
+    for file in list(tmp_path.glob("backup/002-*/*")):
+        file.unlink()
+    assert "/002-" not in cli("backup", "status", "backup").stdout
+
+
 def test_restore_lists_its_folder_once(settings, monkeypatch):
     def pages(folder, real=Directory.pages):
         listed.append(str(folder))

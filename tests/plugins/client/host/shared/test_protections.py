@@ -302,8 +302,9 @@ def test_upgraded_package_takes_effect_when_the_old_process_has_left(tmp_path, i
 
 @pytest.mark.long
 @pytest.mark.parametrize("settings", [{}, LIMITS])
-def test_reload_from_the_previous_release_and_back(tmp_path, settings):
-    data, older = tmp_path / "data", ["env", f"PYTHONPATH={package_path(released_build(tmp_path / 'old', '74990f9'))}"]
+@pytest.mark.parametrize(("commit", "release"), [("74990f9", "0.6.1"), ("f73f774", "0.7.0")])
+def test_reload_from_an_earlier_release_and_back(tmp_path, settings, commit, release):
+    data, older = tmp_path / "data", ["env", f"PYTHONPATH={package_path(released_build(tmp_path / 'old', commit))}"]
     program = OPENING.replace(")", f", **{settings})")
     with holding(program, tmp_path, older) as old, open_store_blocking(data, **settings) as new:
         old.kill()
@@ -313,7 +314,7 @@ def test_reload_from_the_previous_release_and_back(tmp_path, settings):
             new.close()
             until(lambda: len(hosts(data)) == 3)
             assert (reader.get("n").value, is_checked(reader)) == (b"1", bool(settings))
-    assert releases(data) == ["0.6.1", trimaran.__version__, "0.6.1"]
+    assert releases(data) == [release, trimaran.__version__, release]
 
 
 @pytest.mark.long
