@@ -4,14 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import os
-from contextvars import ContextVar
 from threading import get_ident
-from typing import Final
 
 from trimaran.api.errors import Canceled, Stopped
-
-#: True while a blocking client is closed that its program has left open, as at the interpreter's exit.
-LEFT_OPEN: Final = ContextVar("LEFT_OPEN", default=False)
 
 
 class ClientClosed(Stopped, Canceled):

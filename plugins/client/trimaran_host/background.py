@@ -1,7 +1,7 @@
 """The background process that hosts a shared store, from its launch (trimaran_host/shared/launch.py) to its exit.
 
-It stops in order when its last client has gone (a cluster's member waits a little for another), when its lock is
-replaced or removed, or on SIGTERM. Any remaining clients then start another, unless there is a successor (succession.py).
+It stops in order when its last client has gone, when its lock is replaced or removed, or on SIGTERM.
+Any remaining clients then start another, unless there is a successor (succession.py).
 """
 
 from __future__ import annotations
@@ -165,12 +165,12 @@ class _Host:
         log = NoticeLog(node_logger(values), run, values["name"], LOG_LEVELS[values["log_level"]])
         record_ports(run, resolved.config)
         run.clear_waived()
-        may_linger = False
+        is_clustered = False
         if self._role is Role.HOST_FOR_COMMANDS:
             self._guest_lock = await wait_for_lock(run, run.guest_lock)  # until the process exits
         elif series(terms.version) < series(trimaran.__version__):  # this release was installed under a running program
             resolved = resolved._replace(config=replace(resolved.config, keeps_version=True))
-        elif may_linger := may_have_peers(resolved.config, Plugins()):
+        elif is_clustered := may_have_peers(resolved.config, Plugins()):
             was_member = has_other_members(resolved.config)
             self._watcher.is_member = lambda: was_member
         serving = trio.CancelScope()
@@ -179,7 +179,7 @@ class _Host:
         )
         async with run_node(None, log, lambda: resolved, launcher) as node:
             self._until_stop = serving
-            self._watcher.is_member = lambda: may_linger and not is_alone(node)
+            self._watcher.is_member = lambda: is_clustered and not is_alone(node)
             gc.freeze()
             write_failure(self.lock, "")
             with suppress(OSError):  # on failure, no protection is waived
@@ -233,7 +233,7 @@ class _Host:
         os._exit(1)
 
     def _pause(self, pause_s: float) -> float:
-        """Wait, and return the next pause: shorter without clients, as such a host is dismissed without connecting."""
+        """Wait, and return the next pause: shorter without clients, as a program ends such a host without connecting."""
         if not self._disconnected.wait(pause_s):
             return min(2 * pause_s, self._pause_s_max if self._watcher.facts.clients else POLL_S)
         time.sleep(_PAUSE_S_MIN)  # limits the rate of checks

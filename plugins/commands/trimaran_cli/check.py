@@ -19,7 +19,6 @@ from trimaran.platforms import require_posix
 from trimaran_cli.ctl.grammar import CtlGroup, behind_the_command
 from trimaran_cli.storage_flags import data_flags, member_name_flag, stopped_member
 from trimaran_cli.values import UserPath
-from trimaran_host.shared.launch import dismiss_host
 from trimaran_settings.plugin_options import PluginOptions
 from trimaran_tools.check import CheckReport, Progress, check_data_dir
 
@@ -77,7 +76,6 @@ def data_directory(
     can be applied to the state. Nothing is changed or repaired. The exit code is 1 if there is a problem.
     """
     require_posix("a store in a directory")
-    trio.run(dismiss_host, data_dir)
     try:
         report = _run(stopped_member(data_dir, storage, log_storage, plugin_options, wrappers))
     except StorageCorruptError as error:

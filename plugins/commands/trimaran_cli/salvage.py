@@ -22,7 +22,6 @@ from trimaran_cli.offline import OfflineCommand
 from trimaran_cli.settings import members_file, setting_flag, warn_of_unused_member_settings
 from trimaran_cli.storage_flags import data_flags
 from trimaran_cli.values import Parsed, Urls, UserFile, UserPath
-from trimaran_host.shared.launch import dismiss_host
 from trimaran_settings.build import by_scheme
 from trimaran_settings.model import SETTINGS
 from trimaran_settings.plugin_options import with_option_flags
@@ -103,7 +102,6 @@ def salvage(
     if root_password_file is not None and accept_unverified_auth:
         raise click.UsageError("--root-password-file and --accept-unverified-auth cannot be combined")
     warn_of_unused_member_settings(click.get_current_context(), into_log=False)
-    trio.run(dismiss_host, source)
     try:
         config, password = _config(target, flags), _password(root_password_file)
         options = with_option_flags(config.plugin_options, source_plugin_option)

@@ -312,6 +312,19 @@ def take_file(
     return file.plugin_options
 
 
+def require_destination(ctx: click.Context) -> None:
+    """Raise UsageError if the data would go to the default directory, which the file's member would never read."""
+    file: ConfigFile | None = ctx.meta.get(_FILE)
+    order = (file and file.values.get("order")) or "raft"
+    sources = {ctx.get_parameter_source(name) for name in ("order", "data_dir")}
+    if order != "raft" and sources == {ParameterSource.DEFAULT}:
+        raise click.UsageError(
+            f'the configuration file has order = "{order}": pass --order {order} to restore there, '
+            "or --data-dir to restore into a directory",
+            ctx,
+        )
+
+
 def warn_of_unused_member_settings(ctx: click.Context, *, into_log: bool) -> None:
     """Warn of unused settings. A file without `[members]` may describe the old member, so only its plugins are used.
 

@@ -275,6 +275,13 @@ class NodeSettings(_PythonOnly, total=False):
             shown="0, but an embedded store drops history before it fills up",
         ),
     ]
+    auto_compact_when_full: Annotated[
+        Boolean,
+        Help(
+            "Drop the oldest history, even within the retention, if a write does not fit into the quota. Every voter must "
+            "allow it. It has no effect with a retention of 0, or over PostgreSQL."
+        ),
+    ]
     auto_defragment: Annotated[
         Boolean, Help("Defragment a small, mostly empty store automatically if it cannot shrink in steps.")
     ]

@@ -2,7 +2,7 @@
 
 import os
 import pickle
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from dataclasses import replace
 
 import pytest
@@ -147,6 +147,19 @@ async def test_directory_without_its_own_stage_drops_history_only_for_a_write(op
         dropped = (await idle(client)).store.compact_revision
         await write_versions(client, 1_200)
         assert (await idle(client)).store.compact_revision == dropped > 0
+
+
+@pytest.mark.parametrize("retention", [None, "24h", "1h", "0"])
+async def test_server_with_the_setting_drops_history_only_for_a_write_that_does_not_fit(tmp_path, retention):
+    settings = {"auto_compact_when_full": True, "auto_compaction_retention": retention}
+    async with runtime.open_node(make_config({"data_dir": tmp_path, "quota_backend_bytes": QUOTA, **settings})) as node:
+        with client_of(node) as client:
+            await write_versions(client, 1_200)
+            assert (await idle(client)).store.compact_revision < 0
+            with pytest.raises(errors.NoSpace) if retention == "0" else nullcontext():
+                for _ in range(150):
+                    await client.put("k", VALUE)
+            assert (node.member.store.compact_revision > 0) == (retention != "0")
 
 
 async def test_server_stays_full_and_its_directory_loses_nothing_under_a_larger_quota(opened, tmp_path):

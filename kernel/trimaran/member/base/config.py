@@ -38,6 +38,8 @@ class SharedSettings:
 
     #: A Watch stream ends after this time, so that its client presents new credentials; 0 for never.
     stream_max_age_s: float = 0.0
+    #: Like an embedded member, it drops history for a write that does not fit, if all voters allow that.
+    auto_compact_when_full: bool = False
     #: An embedded or shared store, which has no operator and is often closed. No setting changes this.
     is_embedded: bool = False
     #: The retention was set to 0, so even an embedded store never compacts.

@@ -23,7 +23,7 @@ import trio
 from trimaran.clock import monotonic
 from trimaran.platforms import register_at_fork
 from trimaran.threads import CURRENT_THREAD
-from trimaran_client.closed import LEFT_OPEN, ClientClosed
+from trimaran_client.closed import ClientClosed
 from trimaran_client.detached import Abandoned
 from trimaran_client.forking import ForkedClient
 from trimaran_client.lifetime import NotOpen
@@ -77,7 +77,7 @@ class Runner(Generic[C]):
         self._nursery: trio.Nursery | None = None
         self._stop = trio.Event()
         self._joins = itertools.count()
-        self.is_closing = self._was_left_open = False
+        self.is_closing = False
         #: Awaited first when it closes, while calls still work.
         self.before_close: Callable[[], Awaitable[None]] | None = None
 
@@ -97,7 +97,6 @@ class Runner(Generic[C]):
     def close_forgotten(self) -> None:
         """Close a client that was not closed and is no longer referenced. Does not wait."""
         if self in RUNNING and not self.is_closing and not self.is_forked:
-            self._was_left_open = True
             warnings.warn(
                 "a trimaran client was not closed: use `with`, or call close()", ResourceWarning, stacklevel=2
             )
@@ -196,7 +195,6 @@ class Runner(Generic[C]):
             async with self._open() as client, trio.open_nursery() as self._nursery:
                 self.opened.succeed(client)
                 await self._stop.wait()
-                LEFT_OPEN.set(self._was_left_open)
                 if self.before_close is not None:
                     await self.before_close()
                 self._nursery.cancel_scope.cancel()

@@ -132,10 +132,9 @@ class Attachment(Participant):
                 LOG.error("the pending change to %s cannot take effect: %s", self.run.data_dir, error)
                 await anyio.sleep(self._backoff.next_s())
 
-    async def leave(self, timeout_s: float | None = None, *, is_closed: bool = True) -> None:
-        """Leave the store. A container ends with process 1, so that one always waits for its host to stop cleanly."""
+    async def leave(self, timeout_s: float | None = None) -> None:
         self._visits.close()
-        await leave(self, Role.LEAVING_PROGRAM if is_closed or os.getpid() == 1 else Role.EXITING_PROGRAM, timeout_s)
+        await leave(self, Role.LEAVING_PROGRAM, timeout_s)
 
     async def _find_host(self) -> Exception | None:
         """Find or launch a host. Returns None once it serves, else why not. Raises the error of a failed start."""
@@ -171,7 +170,7 @@ class Attachment(Participant):
             LOG.error("the store has no host: %s", error)
 
     def with_own_state(self, me: Process) -> Process:
-        if me.role in (Role.LEAVING_PROGRAM, Role.EXITING_PROGRAM):
+        if me.role is Role.LEAVING_PROGRAM:
             return me
         if error := self._check_store(me) or self._check_terms():
             return me._replace(error=error)

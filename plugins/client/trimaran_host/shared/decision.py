@@ -3,8 +3,8 @@
 A host that changes the terms (terms.py) of an open store is a *successor*.
 
 Invariants: there is at most one host. No program joins a background host that has no other client, because that is either
-exiting or a command's; only a cluster's member lingers for the next one. Terms that were changed are *superseded*, and return
-only once the newer ones are unused, so hosts never alternate. tests/plugins/client/host/shared/test_interleavings.py checks these.
+exiting or a command's. Terms that were changed are *superseded*, and return only once the newer ones are unused, so hosts
+never alternate. tests/plugins/client/host/shared/test_interleavings.py checks these.
 """
 
 from __future__ import annotations
@@ -21,8 +21,6 @@ PATIENCE_S = 3.0
 ADDING_S = 5.0
 #: Superseded terms return only if the newer ones stay unused for longer than it takes to replace a worker.
 SUPERSEDED_S = 60.0
-#: How long a cluster's member waits for its next client. With its stop, that is under 20 s.
-LINGER_S = 18.0
 
 
 class Store(Enum):
@@ -33,15 +31,13 @@ class Store(Enum):
     STARTING = auto()  # a host that does not listen yet, or no longer
     SERVED = auto()
     FOR_COMMANDS = auto()  # a host that exits for the next program
-    LINGERING = auto()  # a cluster's member without clients. It exits if a process takes `next.lock`
     STOPPING = auto()  # any other background host without clients
 
 
 class Role(Enum):
     PROGRAM = auto()  # it needs a connection
     CONNECTED_PROGRAM = auto()
-    LEAVING_PROGRAM = auto()  # it has closed the store, or needs to lock the data directory
-    EXITING_PROGRAM = auto()  # it leaves without having closed the store, as a worker does in a reload
+    LEAVING_PROGRAM = auto()  # it has closed the store
     COMMAND = auto()
     LEAVING_COMMAND = auto()
     HOST = auto()
@@ -72,7 +68,6 @@ class Facts(NamedTuple):
     has_host: bool = False
     has_next: bool = False
     is_for_commands: bool = False
-    is_lingering: bool = False
     terms: Terms | None = None
     waived: frozenset[tuple[str, str]] = frozenset()
     is_served: bool = False
@@ -97,9 +92,7 @@ class Facts(NamedTuple):
     @property
     def store(self) -> Store:
         if self.has_host and not (self.clients or self.has_server):
-            return (
-                Store.FOR_COMMANDS if self.is_for_commands else Store.LINGERING if self.is_lingering else Store.STOPPING
-            )
+            return Store.FOR_COMMANDS if self.is_for_commands else Store.STOPPING
         if self.has_host:
             return Store.SERVED if self.is_served else Store.STARTING
         if self.has_server:
@@ -131,13 +124,8 @@ def decide(facts: Facts, me: Process) -> Step:
         case Role.CONNECTED_PROGRAM:
             is_ready = store is Store.SERVED and me.has_entry and not (me.error or me.is_pausing or facts.has_next)
             return Step.SUCCEED if is_ready and _is_due(facts, me) else Step.WAIT
-        case (
-            Role.LEAVING_PROGRAM | Role.EXITING_PROGRAM
-        ):  # the last one waits, so that the directory is free afterwards
-            is_exiting = store is Store.STOPPING or (store is Store.CLOSED and facts.has_next)
-            return (
-                Step.WAIT if is_exiting or (store is Store.LINGERING and me.role is Role.LEAVING_PROGRAM) else Step.EXIT
-            )
+        case Role.LEAVING_PROGRAM:  # the last one waits, so that the directory is free afterwards
+            return Step.WAIT if store is Store.STOPPING or (store is Store.CLOSED and facts.has_next) else Step.EXIT
         case Role.COMMAND:
             return _command(facts, me)
         case Role.LEAVING_COMMAND:
@@ -147,8 +135,7 @@ def decide(facts: Facts, me: Process) -> Step:
         case _ if not me.has_entry:  # a successor has replaced its lock, or the run directory was removed
             return Step.REFUSE
         case Role.HOST:
-            lingers = store is Store.LINGERING and not facts.has_next and me.waited_s < LINGER_S
-            return Step.WAIT if facts.clients or lingers else Step.EXIT
+            return Step.WAIT if facts.clients else Step.EXIT
         case Role.HOST_FOR_COMMANDS:
             return Step.WAIT if facts.has_guests and not facts.has_next else Step.EXIT
         case Role.SUCCESSOR:
@@ -166,8 +153,6 @@ def _program(facts: Facts, me: Process) -> Step:
     store = facts.store
     if me.error:
         return Step.REFUSE
-    if store is Store.LINGERING and not me.has_entry:
-        return Step.JOIN if facts.terms == me.terms else Step.WAIT
     if not me.has_entry or facts.terms is None:
         return Step.WAIT if store in (Store.STOPPING, Store.FOR_COMMANDS) else Step.JOIN
     if store in (Store.SERVER_DOWN, Store.TAKEN):

@@ -33,7 +33,6 @@ from trimaran_host.shared.earlier_releases import PROTOCOL
 from trimaran_host.shared.participant import Participant
 from trimaran_host.shared.plan import Plan
 from trimaran_host.shared.run_directory import RunDirectory
-from trimaran_host.shared.terms import Terms
 
 _BOOTSTRAP: Final = (
     "import os; os.fork() and os._exit(0); import gc, pickle, sys; gc.disable(); "
@@ -105,17 +104,6 @@ async def leave(client: Participant, role: Role, timeout_s: float | None = None)
         await _wait_for_exit(client, role, timeout_s)
 
 
-async def dismiss_host(data_dir: Path) -> None:
-    """End a member that is only waiting for its next client. Call this before locking its data directory."""
-    if run := _run_of_member(data_dir):
-        await _wait_for_exit(Participant(run, Terms(trimaran.__version__, {})), Role.LEAVING_PROGRAM, None)
-
-
-def _run_of_member(data_dir: Path) -> RunDirectory | None:
-    run = RunDirectory(Path(os.path.realpath(data_dir)))
-    return run if run.data_dir not in HOSTED and os.path.exists(run.member_lock) else None
-
-
 async def _wait_for_exit(process: Participant, role: Role, timeout_s: float | None) -> None:
     began, may_extend, timeout_s = anyio.current_time(), timeout_s is None, timeout_s or EXIT_S
     try:
@@ -129,8 +117,6 @@ async def _wait_for_exit(process: Participant, role: Role, timeout_s: float | No
                 await anyio.sleep(_EXIT_POLL_S)
     except (OSError, StartupError) as error:
         LOG.warning("the host of %s may still be running: %s", process.run.data_dir, error)
-    finally:
-        process.release()
 
 
 def _spawn(plan: Plan, run: RunDirectory, lock: LockFile, stdin: socket.socket) -> subprocess.Popen[bytes]:

@@ -10,14 +10,13 @@ from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Final, Unpack
 
 import trimaran
-from trimaran.failures import StartupError
-from trimaran_client.closed import LEFT_OPEN
 from trimaran_client.durations import seconds
 from trimaran_client.log_relay import LOG
 from trimaran_client.loop_clock import keep_loop_running
 from trimaran_client.remote.connecting import RemoteClient, connect
 from trimaran_client.remote.endpoint import parse_endpoint
 from trimaran_client.timeouts import GRACE_S, TIMEOUT_S
+from trimaran_host.shared import profile
 from trimaran_host.shared.attachment import Attachment
 from trimaran_host.shared.launch import HOSTED
 from trimaran_host.shared.plan import OPEN_TIMEOUT_S, Plan, make_plan
@@ -27,7 +26,7 @@ from trimaran_host.shared.run_directory import RunDirectory
 if TYPE_CHECKING:
     from trimaran_settings.model import NodeSettings
 
-_URL: Final = re.compile(r"(https?|unixs?)://", re.IGNORECASE)
+_REMOTE: Final = re.compile(r"(https?|unixs?|profile)://", re.IGNORECASE)
 #: A program that passes one of these relies on it, so it is not ignored for a remote cluster.
 _RELIED_ON: Final = re.compile(r"admission|auth.*|observers|audit_log|wrappers|tasks|backup_url|.*_file|client_tls")
 
@@ -45,7 +44,8 @@ def open_store(
     For trio or asyncio. A background process runs the node while any process has the store open.
 
     Args:
-        location: a data directory; a member's configuration file; or the URLs of a remote cluster, separated by commas.
+        location: a data directory; a member's configuration file; the URLs of a remote cluster, separated by commas;
+            or "profile://FOLDER", with a folder from `trimaran cluster add-user`.
         timeout_s: the time limit for one call; None for no limit.
         open_timeout_s: how long opening waits for the node; None for no limit. By default, a cluster's member has none.
         client_options: further arguments of `connect`, such as `user` or `ca_file`.
@@ -55,10 +55,13 @@ def open_store(
     """
     options = {"timeout_s": seconds(timeout_s), **(client_options or {})}
     given = {name: value for name, value in settings.items() if value is not None}
-    if isinstance(location, str) and _URL.match(location):
+    if isinstance(location, str) and (remote := _REMOTE.match(location)):
         if given:
             _check_unused(given)
-        return connect(location, **options)
+        if remote[0].lower() != profile.SCHEME:
+            return connect(location, **options)
+        endpoints, files = profile.read_profile(location)
+        return connect(endpoints, **(options if options.get("tls") else files | options))
     plan = make_plan(location, given)
     if plan.data_dir in HOSTED:
         raise trimaran.ConfigError(
@@ -98,7 +101,7 @@ class _SharedStore(connect):
             file = await self._attachment.join(self._open_timeout_s)
             client = await super().__aenter__()
         except BaseException as error:
-            await self._attachment.leave(GRACE_S, is_closed=isinstance(error, StartupError))
+            await self._attachment.leave(GRACE_S)
             if isinstance(error, TimeoutError):  # the host may have given the reason
                 self._attachment.notices.log_new()
             raise
@@ -117,5 +120,5 @@ class _SharedStore(connect):
             await super().__aexit__()
         finally:
             if not self._reopening.owner.is_ancestor:
-                await self._attachment.leave(is_closed=not LEFT_OPEN.get())
+                await self._attachment.leave()
                 self._attachment.notices.log_new()

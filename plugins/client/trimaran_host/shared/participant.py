@@ -19,7 +19,7 @@ from trimaran_host.shared.terms import Terms
 
 POLL_S: Final = 0.02
 _UNDER_LOCK: Final = (Step.JOIN, Step.LAUNCH, Step.SUCCEED, Step.EXIT)
-_LEAVING: Final = (Role.LEAVING_PROGRAM, Role.EXITING_PROGRAM, Role.LEAVING_COMMAND)
+_LEAVING: Final = (Role.LEAVING_PROGRAM, Role.LEAVING_COMMAND)
 #: A longer gap between two observations was a pause of this process, during which anything may have happened.
 _GAP_S_MAX: Final = 2.0
 
@@ -35,7 +35,7 @@ class Participant:
         self.file = ClientFile()
         #: After LAUNCH or SUCCEED, the caller takes this: the lock for the new host, or the file of the replaced one.
         self.lock: LockFile | None = None
-        #: Whether it hosts a cluster's member, and then `member.lock` until it decides to exit.
+        #: Whether it hosts a cluster's member, and then `member.lock` while it has clients.
         self.is_member: Callable[[], bool] = lambda: False
         self.member_lock: LockFile | None = None
         #: What the last step was decided from.
@@ -111,10 +111,8 @@ class Participant:
     def _act(self, step: Step) -> Step:
         run, role = self.run, self.me.role
         if role is Role.HOST:
-            self._linger(step)
-        if role is Role.LEAVING_PROGRAM:
-            self._dismiss_host()
-        elif step is Step.JOIN:
+            self._mark_member()
+        if step is Step.JOIN:
             self._join()
         elif step is Step.REFUSE:
             self.release()
@@ -128,24 +126,19 @@ class Participant:
             if role is Role.SERVER:
                 run.write_terms(self.terms)
         elif step is Step.WAIT and role is Role.PROGRAM and not self.me.has_entry:
-            self.lock = self.lock or run.try_lock(run.next_lock)  # tells a host without clients to exit
+            # This ends a host for commands, and a member of 0.7 that is waiting for its next client.
+            self.lock = self.lock or run.try_lock(run.next_lock)
         elif step is Step.WAIT and role in (Role.PROGRAM, Role.COMMAND) and self.facts.has_host:
             run.request_socket()
         return step
 
-    def _linger(self, step: Step) -> None:
-        is_staying = step is Step.WAIT and self.is_member()
-        if is_staying and self.facts.clients:
+    def _mark_member(self) -> None:
+        """Hold `member.lock` only while there are clients: a program of 0.7 would join a member that has none."""
+        if self.facts.clients and self.is_member():
             self.member_lock = self.member_lock or self.run.try_lock(self.run.member_lock)
-        elif not is_staying and self.member_lock:
+        elif self.member_lock:
             self.member_lock.close()
             self.member_lock = None
-
-    def _dismiss_host(self) -> None:
-        if self.facts.store is Store.LINGERING:
-            self.lock = self.lock or self.run.try_lock(self.run.next_lock)
-        else:
-            self.release()
 
     def _join(self) -> None:
         is_program = self.me.role is Role.PROGRAM

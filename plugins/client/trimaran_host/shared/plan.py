@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import pickle
+import re
 import sys
 from collections.abc import Collection, Mapping
 from contextlib import suppress
@@ -19,6 +20,7 @@ import trimaran
 from trimaran.disk.datadir import is_used
 from trimaran.platforms import require_posix
 from trimaran_client.log_relay import LOG
+from trimaran_host.shared.profile import FILE, SCHEME, is_profile
 from trimaran_host.shared.run_directory import RunDirectory
 from trimaran_host.shared.terms import LOG_SETTINGS, PLUGIN_CODE, Terms
 from trimaran_support.locations import expand_home, path_mistake
@@ -29,6 +31,7 @@ class DefaultTimeout(float):
 
 
 OPEN_TIMEOUT_S: Final = DefaultTimeout(30.0)
+_POSTGRESQL: Final = re.compile(r"postgres(ql)?(\+\w+)?://", re.IGNORECASE)
 _CONFIG_SUFFIXES: Final = (".toml", ".yaml", ".yml")
 
 
@@ -87,6 +90,8 @@ def _with_location(location: str | os.PathLike[str] | None, keywords: Mapping[st
             raise TypeError("the store's location is missing: pass a directory, a configuration file or a URL")
         return dict(keywords)
     name = "config_file" if is_config_file(expand_home(location)) else "data_dir"
+    if name == "config_file" and (file := Path(expand_home(location))).name == FILE and is_profile(file.parent):
+        raise trimaran.ConfigError(f"{file} belongs to a client profile: pass {SCHEME}{file.parent}")
     if name in keywords:
         raise TypeError(f"pass either the location or {name}, not both")
     return {**keywords, name: location}
@@ -95,6 +100,11 @@ def _with_location(location: str | os.PathLike[str] | None, keywords: Mapping[st
 def _check_directory(keywords: Mapping[str, Any]) -> None:
     """Reject mistakes in `data_dir` that would silently create an empty store."""
     text = expand_home(keywords["data_dir"])
+    if _POSTGRESQL.match(text):
+        raise trimaran.ConfigError(
+            'a PostgreSQL URL is not a location: pass a file such as member.toml, with order = "postgresql" and this URL '
+            "as its dsn (docs/quickstart.md#move-to-postgresql)"
+        )
     if mistake := path_mistake(text):
         raise trimaran.ConfigError(f"invalid directory for the store: {mistake}")
     if ":" in text.partition("/")[0]:
@@ -102,6 +112,10 @@ def _check_directory(keywords: Mapping[str, Any]) -> None:
     file = Path(text, "member.toml")
     if "config_file" not in keywords and os.path.exists(file) and not is_used(file.parent):
         raise trimaran.ConfigError(f"{text} has a member's configuration, but no data: open {file} instead")
+    if is_profile(Path(text)):
+        LOG.warning(
+            "%s is a client profile, but is opened as a local store: for its cluster, pass %s", text, SCHEME + text
+        )
     if text.startswith("~/"):
         LOG.warning('%s exists in a folder named "~" in the working directory, and is used there: move it', text)
 

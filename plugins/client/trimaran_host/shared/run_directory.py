@@ -6,7 +6,7 @@
     host.lock   locked by the host, from before its process starts until its node has closed; has its error if it fails
     next.lock   locked by whoever provides the next host: a successor, or a process that waits for a host to exit
     guest.lock  locked by a host that serves only commands
-    member.lock locked by the host of a cluster's member, until it decides to exit
+    member.lock locked by the host of a cluster's member, whose clients then wait for its majority without a limit
     saving.lock locked by a stopping host that may need longer than usual, for its backup's first snapshot
     join.lock   locked during each step that changes who uses or hosts the store (participant.py)
     terms       see terms.py; replaced only under join.lock
@@ -152,8 +152,7 @@ class RunDirectory:
                 clients.add(path.suffix[1:])
         has_guests = any(is_locked(path) for path in files if path.name.startswith(_GUEST))
         has_next = is_locked(self.next_lock)  # first, because a successor renames it to host.lock
-        facts = Facts(frozenset(clients), has_guests, is_locked(self.host_lock), has_next, is_locked(self.guest_lock))
-        return facts._replace(is_lingering=not clients and is_locked(self.member_lock))
+        return Facts(frozenset(clients), has_guests, is_locked(self.host_lock), has_next, is_locked(self.guest_lock))
 
     def observe(self, *, is_exclusive: bool = False) -> Facts:
         """Read the facts. The data's lock is probed only under `join_lock`, as that would disturb a starting host."""

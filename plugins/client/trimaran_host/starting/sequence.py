@@ -30,7 +30,6 @@ from trimaran.runtime import node as runtime
 from trimaran.runtime.storage.repair_files import read_peers
 from trimaran_backup.guard import after_swap, without_restore
 from trimaran_backup.launcher import Launcher
-from trimaran_host.shared.launch import dismiss_host
 from trimaran_host.starting.discovery import Discovery
 from trimaran_settings.backup_mark import BEGAN_EMPTY, HAD_BACKUP, is_unrelated_to_backup
 from trimaran_settings.protections import BACKUP, BACKUP_KEY, forget_command, named, omitted
@@ -46,7 +45,6 @@ async def start_node(
     config: NodeConfig, discovery: Discovery, plugins: Plugins, log: Logger, launcher: Launcher | None = None
 ) -> AsyncIterator[Node]:
     """Find the members, restore or check the backup, open the node, and record its settings. Raises a StartupError."""
-    await dismiss_host(config.data_dir)
     log.info("plugins", selected=plugin_inventory(config, plugins))
     given = config = await discovery.settled(config, log)
     after_swap(config, log)

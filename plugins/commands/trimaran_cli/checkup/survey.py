@@ -10,7 +10,7 @@ from __future__ import annotations
 import re
 import time
 from base64 import b64encode
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import TypeVar
@@ -34,6 +34,7 @@ from trimaran_diagnostics.checkup.facts import (
     Certificate,
     Facts,
     Listener,
+    Listing,
     Member,
     Reading,
 )
@@ -81,9 +82,11 @@ class Survey:
             await _gather([partial(self._list_members, entry), partial(self._describe, entry.url)])
         self._add_visited(each for each in given if each.cluster_id in (entry.cluster_id, 0))
         await _gather(partial(self._find, each) for each in self._subjects.values() if not each.readings)
+        first = await self._listings(given)
         await _gather([partial(trio.sleep, INTERVAL_S), partial(self._list_alarms, entry)])
         await self._read_again(entry.url)
-        return self._summary(given, self._own_certificates(cert_file))
+        listings = _in_both(first, await self._listings(given))
+        return replace(self._summary(given, self._own_certificates(cert_file)), listings=listings)
 
     async def _visit(self, url: str) -> Visit:
         if url not in self._visits:
@@ -178,6 +181,27 @@ class Survey:
             return
         names = {number: name for name, number in pb.AlarmType.items()}
         self._alarms = [Alarm(each.memberID, names.get(each.alarm, "UNKNOWN")) for each in listed.alarms]
+
+    async def _listings(self, given: Sequence[Visit]) -> dict[str, Listing]:
+        """Ask each given member for the others. Members that were forced separately have the same cluster ID."""
+        found: dict[str, Listing] = {}
+
+        async def ask(url: str) -> None:
+            request, client = pb.MemberListRequest(linearizable=False), self._visitor.client
+            try:
+                response = await call(client, "Cluster/MemberList", request, pb.MemberListResponse, endpoint=url)
+            except ApiError as error:
+                self._unchecked.append(("whether the endpoints list each other", self._visitor.why(error)))
+            else:
+                header = response.header
+                found[url] = Listing(
+                    header.cluster_id, header.member_id, frozenset(each.ID for each in response.members)
+                )
+
+        responding = [each for each in given if each.cluster_id]
+        if len({each.member_id for each in responding}) > 1:
+            await _gather(partial(ask, each.url) for each in responding)
+        return dict(sorted(found.items()))
 
     # -- the second reading
 
@@ -325,6 +349,15 @@ def _merged(gaps: Iterable[tuple[str, str]]) -> list[str]:
     for what, reason in gaps:
         by_reason.setdefault(reason, {})[what] = None
     return [f"{', '.join(what)} ({reason})" for reason, what in by_reason.items()]
+
+
+def _in_both(first: Mapping[str, Listing], second: Mapping[str, Listing]) -> dict[str, Listing]:
+    """Merge two readings, so that a change of the members between them is no finding. A load balancer's URL is left out."""
+    return {
+        url: each._replace(listed=each.listed | second[url].listed)
+        for url, each in first.items()
+        if url in second and second[url].member_id == each.member_id
+    }
 
 
 def _last_reading(subject: _Subject) -> Reading:

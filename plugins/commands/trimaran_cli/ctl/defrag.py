@@ -82,12 +82,10 @@ def _defragment_directory(
     from trimaran.hooks.loader import PluginError, Plugins
     from trimaran.hooks.storage import StorageError
     from trimaran.node import open_directory
-    from trimaran_host.shared.launch import dismiss_host
     from trimaran_tools.ownership import keeping_owner
 
     if not is_used(data_dir):
         raise Failed(f"{data_dir} is not a trimaran data directory: it has no `format` file")
-    trio.run(dismiss_host, data_dir)
     try:
         config = stopped_member(data_dir, storage, log_storage, plugin_options, wrappers)
         with keeping_owner(data_dir), closing(open_directory(config, Plugins())) as opened:

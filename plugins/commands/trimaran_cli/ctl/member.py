@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
+from pathlib import Path
 from typing import Any, TypeAlias
 
 import click
@@ -21,12 +22,18 @@ from trimaran_cli.ctl.printer import Table, show
 from trimaran_cli.ctl.printer_json import in_hex
 from trimaran_cli.ctl.session import ask, call, run
 from trimaran_client.client import Client
+from trimaran_host.shared.profile import is_profile
+from trimaran_support.locations import expand_home
 
 _HEADINGS = ("ID", "Status", "Name", "Peer Addrs", "Client Addrs", "Is Learner")
 _Changed: TypeAlias = pb.MemberRemoveResponse | pb.MemberUpdateResponse | pb.MemberPromoteResponse
 _Request: TypeAlias = pb.MemberRemoveRequest | pb.MemberUpdateRequest | pb.MemberPromoteRequest
 _NO_ID = "member ID is not provided"
 _LIST_S = 2.0
+_REJOINS = (
+    "Warning: a member from `trimaran cluster init` rejoins at its next start, and immediately if it runs inside an "
+    "application. To keep it out, run `trimaran cluster remove-member DIRECTORY NAME`."
+)
 
 
 @click.group(cls=CtlGroup)
@@ -94,6 +101,9 @@ def _json(settings: Settings, response: pb.MemberListResponse | pb.MemberAddResp
 def remove(settings: Settings, words: tuple[str, ...]) -> None:
     """Remove a member, given its name or ID."""
     _change(settings, _only(words), "Remove", pb.MemberRemoveRequest(), pb.MemberRemoveResponse, "removed from")
+    certificate = Path(expand_home(settings.cert))
+    if certificate.name == "root.crt" and is_profile(certificate.parent):
+        click.echo(_REJOINS, err=True)
 
 
 @command("update", words="MEMBER")

@@ -19,7 +19,6 @@ from pathlib import Path
 from typing import Any, Final
 
 import click
-import trio
 
 from trimaran.disk.datadir import LOG_LINK, is_used, read_format
 from trimaran.disk.fsync import fsync_dir
@@ -47,7 +46,6 @@ from trimaran_cli.deployment.members import plan_profiles, stopping_advice
 from trimaran_cli.deployment.seeding import Restore, Source, log_flags
 from trimaran_cli.into_log import target_directory
 from trimaran_cli.values import PluginOption, TimeType, UserPath
-from trimaran_host.shared.launch import dismiss_host
 from trimaran_settings.config_file import REMOVAL_MARK, RESTORE_MARK
 from trimaran_settings.plugin_options import with_order_options
 from trimaran_support.times import format_time
@@ -159,10 +157,10 @@ def _plan_without_lost(changes: Changes, deployment: Deployment, members: Sequen
 
 
 def _require_stopped(members: Sequence[MemberFolder]) -> None:
-    for each in members:
-        trio.run(dismiss_host, each.data_dir)
     if running := [each.name for each in members if each.is_running]:
-        raise click.ClickException(f"stop all members first; these are running: {', '.join(running)}")
+        raise click.ClickException(
+            f"stop all members first; these are running: {', '.join(running)}. If you have just stopped them, retry in 20 s"
+        )
 
 
 def _only_catalog(member: MemberFolder, source: str | None) -> Catalog:

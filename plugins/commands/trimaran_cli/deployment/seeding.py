@@ -32,7 +32,6 @@ from trimaran_encrypted import Keyring
 from trimaran_encrypted.cipher import new_key
 from trimaran_encrypted.files import StreamEncoder
 from trimaran_encrypted.key_file import KeyFile, write_key_file
-from trimaran_host.shared.launch import dismiss_host
 from trimaran_settings.config_file import INIT_MARK
 from trimaran_settings.plugin_files import loader_for
 from trimaran_settings.plugin_options import PluginOptions, overlaid
@@ -83,7 +82,6 @@ class Source:
 
     @contextmanager
     def _state(self) -> Iterator[StateSource]:
-        trio.run(dismiss_host, self.path)
         if not self.path.is_dir():
             check_kind(self.path, self.keys)
             yield snapshot_source(self.path, self.keys)

@@ -191,7 +191,9 @@ async def _first_state(
 ) -> tuple[Machine, Progress, str]:
     """The state to start with, its position in the log, and the event to log. `worker` calls the log."""
     stores, log = resources.stores, resources.host.log
-    job = partial(first_load, shared, stores.wrappers, resources.config.state_cache_dir)
+    # A server is started on purpose. A program's member may start with any worker, before its data has been restored.
+    on_created = partial(_warn_of_empty_start, log) if resources.config.is_embedded else None
+    job = partial(first_load, shared, stores.wrappers, resources.config.state_cache_dir, on_created)
     # A wrapper must see the snapshot and all later entries: that is how `encrypted` learns which keys the log needs.
     loaded = await _reached(worker, job, log) if stores.wrappers.formats else None
     if cache is not None:
@@ -213,6 +215,14 @@ async def _first_state(
     return await _installed_machine(stores, log), loaded.progress, "started_from_snapshot"
 
 
+def _warn_of_empty_start(log: Logger) -> None:
+    log.warning(
+        "started_empty",
+        reason="the database had no store, so this member has created an empty one",
+        next_step="if you are moving a store here, stop the program, and restore its snapshot into another schema",
+    )
+
+
 async def _installed_machine(stores: Stores, log: Logger) -> Machine:
     machine = await load_machine(stores, log)
     if reason := machine.version.objection(machine.version.current):
@@ -220,12 +230,21 @@ async def _installed_machine(stores: Stores, log: Logger) -> Machine:
     return machine
 
 
-def first_load(shared: SharedLog, wrappers: Wrappers = NO_WRAPPERS, directory: Path | None = None) -> LoadedSnapshot:
-    """The log's snapshot; a new log gets one first. Several members may do this at the same time. Blocks."""
+def first_load(
+    shared: SharedLog,
+    wrappers: Wrappers = NO_WRAPPERS,
+    directory: Path | None = None,
+    on_created: Callable[[], None] | None = None,
+) -> LoadedSnapshot:
+    """The log's snapshot; a new log gets one first. Several members may do this at the same time. Blocks.
+
+    `on_created` is called in the member that has saved the first snapshot.
+    """
     loaded = load_snapshot(shared, wrappers, directory)
     if loaded is None:
-        if shared.read(0).term == 0:  # otherwise it is reserved for a restore, or another member was faster
-            shared.save(Position(0, 0, 0), dump(FirstState(shared.cluster_id)))
+        is_new = shared.read(0).term == 0  # otherwise it is reserved for a restore, or another member was faster
+        if is_new and shared.save(Position(0, 0, 0), dump(FirstState(shared.cluster_id))) and on_created:
+            on_created()
         loaded = load_snapshot(shared, wrappers, directory)
     if loaded is None:
         raise SharedLogError(

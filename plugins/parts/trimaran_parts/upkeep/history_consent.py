@@ -1,8 +1,9 @@
-"""Whether an embedded member of a cluster may drop history, which belongs to all members, for a write that does not fit.
+"""Whether a member of a cluster may drop history, which belongs to all members, for a write that does not fit.
 
-Each voter consents if it is embedded, and has no retention or the one that `cluster init` writes. Servers and earlier
-releases object. The file `trimaran.consent` lists the peers whose last response was yes, because a cluster must stay
-writable while one is down. Invariant: a voter that has ever started objects unless it is listed there.
+A voter consents if it has `auto_compact_when_full`, or if it is embedded, and has no retention or the one that `cluster init`
+writes. Other servers, and releases before 0.7, object. The file `trimaran.consent` lists the peers whose last response
+was yes, because a cluster must stay writable while one is down.
+Invariant: a voter that has ever started objects unless it is listed there.
 """
 
 from __future__ import annotations
@@ -23,11 +24,15 @@ _USUAL_RETENTION_S: Final = 24 * 3600
 _YES: Final = b"yes"
 
 
+def compacts_when_full(config: MemberConfig) -> bool:
+    """Whether the setting is in effect. A retention of 0 overrides it, because `cluster init` writes the setting."""
+    return config.auto_compact_when_full and not config.keeps_history
+
+
 def _consents(config: MemberConfig) -> bool:
     retention = (config.auto_compaction_mode, config.auto_compaction_retention)
-    return config.is_embedded and (
-        not config.has_retention or retention == (AutoCompactionMode.PERIODIC, _USUAL_RETENTION_S)
-    )
+    is_usual = not config.has_retention or retention == (AutoCompactionMode.PERIODIC, _USUAL_RETENTION_S)
+    return compacts_when_full(config) or (config.is_embedded and is_usual)
 
 
 class Consent:

@@ -13,6 +13,7 @@ from trimaran.api.messages import AlarmRequest, AlarmType
 from trimaran.member.base.steps import Steps, run
 from trimaran.member.waits import later, proposal
 from trimaran.state.entry import Kind
+from trimaran_parts.upkeep.history_consent import compacts_when_full
 
 if TYPE_CHECKING:
     from trimaran.member.member import Member
@@ -34,7 +35,7 @@ def is_automatic(member: Member) -> bool:
     """
     config = member.config
     is_kept = config.keeps_alarm or member.proposals.is_alarm_manual
-    return config.auto_disarm_nospace or (config.is_embedded and not is_kept)
+    return config.auto_disarm_nospace or ((config.is_embedded or compacts_when_full(config)) and not is_kept)
 
 
 def _watch(member: Member) -> Steps:

@@ -1,5 +1,7 @@
 """Does for an embedded store what an operator would: drops history, and makes a full store writable again.
 
+A server with `auto_compact_when_full` gets the same, but drops history only for a write that does not fit.
+
 It is idle, or in a round. A round begins when history_policy.py asks for a compaction, or when a write is held because it
 does not fit (member/parts/proposals.py). It measures the store and takes the first step that applies, until none does:
 
@@ -26,7 +28,7 @@ from trimaran.runtime.storage.stores import Stores, StoreWork
 from trimaran.state.entry import Kind
 from trimaran_parts.upkeep import space_alarm
 from trimaran_parts.upkeep.auto_compaction import awaits_watches, compact
-from trimaran_parts.upkeep.history_consent import Consent
+from trimaran_parts.upkeep.history_consent import Consent, compacts_when_full
 from trimaran_parts.upkeep.history_policy import Stage, history_to_keep, needs_warning
 from trimaran_parts.upkeep.history_stage import StageFile
 from trimaran_parts.upkeep.space_usage import (
@@ -54,6 +56,7 @@ class SpaceKeeper:
         self._work = work
         self._file = StageFile(member, stores)
         self._consent = Consent(member, stores)
+        self._is_enabled = member.config.is_embedded or compacts_when_full(member.config)
         #: The callbacks that wait for the end of the round; None while idle.
         self._round: list[Resume] | None = None
         #: The last compaction whose result has been saved and measured.
@@ -68,10 +71,10 @@ class SpaceKeeper:
     def start(self) -> None:
         member = self._member
         if self._file.stage is Stage.BOUNDED and (
-            member.config.has_retention or not (self._may_act and member.is_alone)
+            member.config.has_retention or not (member.config.is_embedded and self._may_act and member.is_alone)
         ):
             self._file.change(Stage.GROWING)  # a later run without the setting must not drop what this one keeps
-        if member.config.is_embedded:
+        if self._is_enabled:
             member.proposals.space = self
             member.store.compacts_in_order = member.is_alone
             member.timers.call_after(0.0, self._tick)
@@ -84,18 +87,23 @@ class SpaceKeeper:
     @property
     def _may_act(self) -> bool:
         member = self._member
-        return member.config.is_embedded and self.is_responsible() and member.allows(Use.OWN_WRITE)
+        return self._is_enabled and self.is_responsible() and member.allows(Use.OWN_WRITE)
 
     def is_responsible(self) -> bool:
         return self._member.is_alone or self._consent.is_given
 
     @property
     def _stage(self) -> Stage:
-        return self._file.stage if self._member.is_alone else Stage.INHERITED
+        """INHERITED drops history only for a write that does not fit."""
+        config = self._member.config
+        has_own_limits = self._member.is_alone and config.is_embedded and not config.has_retention
+        return self._file.stage if has_own_limits else Stage.INHERITED
 
     @property
     def _obeys_retention(self) -> bool:
-        return self._member.config.has_retention and not self._consent.is_given
+        member = self._member
+        may_override = compacts_when_full(member.config) if member.is_alone else self._consent.is_given
+        return member.config.has_retention and not may_override
 
     @property
     def _is_compacting(self) -> bool:

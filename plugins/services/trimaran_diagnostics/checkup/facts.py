@@ -78,6 +78,14 @@ class Backup(NamedTuple):
     lag_s: float = 0.0
 
 
+class Listing(NamedTuple):
+    """The members that one member has listed, in either of two readings."""
+
+    cluster_id: int
+    member_id: int
+    listed: frozenset[int]
+
+
 class Alarm(NamedTuple):
     member_id: int
     kind: str
@@ -150,6 +158,7 @@ class Facts:
     Attributes:
         dead_endpoints: the errors of given endpoints that did not respond, except those of absent members.
         cluster_ids: by given endpoint.
+        listings: by given endpoint, if several members of one cluster were given.
         own_certificates: the one that the command presents, if any.
         unchecked: what could not be examined, each with the reason.
     """
@@ -160,5 +169,6 @@ class Facts:
     alarms: Sequence[Alarm] = ()
     dead_endpoints: Mapping[str, str] = field(default_factory=dict)
     cluster_ids: Mapping[str, int] = field(default_factory=dict)
+    listings: Mapping[str, Listing] = field(default_factory=dict)
     own_certificates: Sequence[Certificate] = ()
     unchecked: Sequence[str] = ()

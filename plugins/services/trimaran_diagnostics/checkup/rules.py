@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from enum import IntEnum
+from itertools import permutations
 from typing import Final, NamedTuple
 
 from trimaran_diagnostics.checkup.facts import (
@@ -194,6 +195,17 @@ def _endpoints(facts: Facts) -> Iterator[Finding]:
             "the data"
         )
         yield Finding(Severity.CRITICAL, "the endpoints belong to different clusters", evidence, step)
+    if unlisted := [
+        f"{url} does not list member {other.member_id:x} at {other_url}"
+        for (url, one), (other_url, other) in permutations(facts.listings.items(), 2)
+        if one.cluster_id == other.cluster_id and other.member_id not in one.listed
+    ]:
+        step = (
+            "stop the clients, and compare the data with `trimaran endpoint status -w table`; keep one side, and for each "
+            f"member of the other, save a snapshot, stop it, and run {REPLACE}"
+        )
+        summary = "the endpoints have one cluster ID, but belong to separate clusters"
+        yield Finding(Severity.CRITICAL, summary, "; ".join(unlisted), step)
     for url, error in facts.dead_endpoints.items():
         step = f"correct --endpoints, or start its member with {START}"
         yield Finding(Severity.WARNING, f"endpoint {url} does not respond", error, step)

@@ -424,6 +424,27 @@ def test_dead_endpoints_and_those_of_another_cluster_are_reported(tmp_path: Path
     assert result.stderr.startswith(f"Error: no endpoint responds: {dead}: no such file")
 
 
+def test_members_that_were_forced_separately_are_reported(tmp_path: Path) -> None:
+    peers = {name: f"http://127.0.0.1:{servers.free_port()}" for name in "ab"}
+    endpoints = ",".join(f"unix://{tmp_path}/{name}.sock" for name in peers)
+
+    def member(name, **settings):
+        cluster = ",".join(map("=".join, peers.items()))
+        own = {"name": name, "listen_peer_urls": peers[name], "initial_advertise_peer_urls": peers[name]}
+        return node(
+            tmp_path / name, f"unix://{tmp_path}/{name}.sock", "sqlite", initial_cluster=cluster, **own, **settings
+        )
+
+    with ThreadPoolExecutor() as pool, ExitStack() as stack:
+        first, _ = map(stack.enter_context, pool.map(member, peers))
+        first.put("k", b"")
+        assert "endpoints" not in Report(endpoints, *PATIENT).found
+    for name in peers:
+        member(name, force_new_cluster=True).close()
+    with member("a"), member("b"):
+        assert "one cluster ID, but belong to separate clusters" in Report(endpoints, *PATIENT).found["endpoints"]
+
+
 @without_followers
 def test_member_that_cannot_describe_itself_is_not_down(tmp_path: Path) -> None:
     """Like one of an older release. It has no client URL, so it can be reached only through its peer."""

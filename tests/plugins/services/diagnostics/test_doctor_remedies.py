@@ -20,6 +20,7 @@ from trimaran_diagnostics.checkup.facts import (
     Counters,
     Facts,
     Listener,
+    Listing,
     Member,
     Reading,
 )
@@ -31,6 +32,7 @@ TROUBLED = Reading(
     has_leader=True,
     is_leader=True,
     are_writes_stalled=True,
+    refusal="it is displaced",
     repairs=1,
     uncompared_s=10**6,
     applied=1,
@@ -67,6 +69,7 @@ def findings():
         alarms=[Alarm(1, kind) for kind in ("NOSPACE", "CORRUPT", "UNKNOWN")],
         dead_endpoints={"a": ""},
         cluster_ids={"b": 1, "c": 2},
+        listings={"b": Listing(1, 1, frozenset([1])), "d": Listing(1, 2, frozenset([2]))},
     )
     for changes in VARIANTS:
         reading = replace(TROUBLED, **changes)

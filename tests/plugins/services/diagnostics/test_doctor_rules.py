@@ -28,6 +28,7 @@ from trimaran_diagnostics.checkup.facts import (
     Earlier,
     Facts,
     Listener,
+    Listing,
     Member,
     Reading,
 )
@@ -64,6 +65,11 @@ def alone(**changes) -> Facts:
     return Facts(NOW, cluster(**changes).members[2:])
 
 
+def listing(*listed: set[int]) -> Facts:
+    """The members that each of m1, m2, ... has listed."""
+    return replace(cluster(), listings={f"url{n}": Listing(7, n, frozenset(each)) for n, each in enumerate(listed, 1)})
+
+
 def certificate(life_days: float, left_days: float) -> list[Certificate]:
     return [Certificate("of --cert-file", NOW + (left_days - life_days) * DAY, NOW + left_days * DAY)]
 
@@ -75,6 +81,10 @@ CASES = {
     "members not compared": (cluster(uncompared_s=1000.0), "comparison"),
     "a repair in progress": (cluster(is_repairing=True), "repairs"),
     "a repair": (cluster(repairs=1), "repairs"),
+    "refused writes": (cluster(refusal="it is displaced"), "writes"),
+    "writes that wait": (cluster(pause="it is a standby"), None),
+    "endpoints that list each other": (listing({1, 2}, {1, 2, 3}), None),
+    "an endpoint that lists only itself": (listing({1, 2}, {2}), "endpoints"),
     "stalled writes": (cluster(are_writes_stalled=True), "writes"),
     "a member that is catching up": (cluster({"applied": 10}, applied=5000), None),
     "a member far behind": (cluster({"applied": 10}, applied=4999), "behind"),

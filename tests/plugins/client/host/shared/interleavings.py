@@ -75,18 +75,14 @@ class World(NamedTuple):
 
 
 class Search:
-    """`clients` are names of settings, or "command". `run` raises AssertionError for the first broken rule.
+    """`clients` are names of settings, or "command". `run` raises AssertionError for the first broken rule."""
 
-    With `timers`, the hosts are members of a cluster, and these say whether the wait for the next client has expired.
-    """
-
-    def __init__(self, clients, timers=()):
-        self._timers = timers
+    def __init__(self, clients):
         roles = [(Role.COMMAND, "plain") if each == "command" else (Role.PROGRAM, each) for each in clients]
         processes = [Process(role, Phase.NEW, Memory(terms)) for role, terms in roles]
         self._clients = len(processes)
         self._first = World(Files(), (*processes, *[None] * _HOSTS_MAX))
-        self.steps, self.joined = set(), set()
+        self.steps = set()
 
     def run(self):
         """Returns the number of states."""
@@ -114,7 +110,7 @@ class Search:
             if each and each.phase is Phase.NEW:
                 yield world.having(number, each._replace(phase=Phase.DIALLING))
 
-    def _moves(self, world, number, timers=()):
+    def _moves(self, world, number):
         process = world.processes[number]
         if process.turn:
             yield self._continued(world, number, process.turn)
@@ -122,8 +118,7 @@ class Search:
             role = Role.CONNECTED_PROGRAM if process.phase is Phase.CONNECTED else Role.PROGRAM
             yield from (self._continued(world, number, Turn(process.memory, role, each)) for each in (False, True))
         elif process.phase is not Phase.CONNECTED and not process.stop:
-            for has_waited in (timers or self._timers) if process.memory.is_member else [False]:
-                yield self._continued(world, number, Turn(process.memory, process.role, has_waited))
+            yield self._continued(world, number, Turn(process.memory, process.role, has_waited=False))
         if process.memory.is_host:
             yield from self._node_moves(world, number, process)
 
@@ -161,8 +156,6 @@ class Search:
             turn = turn._replace(results=(*turn.results, result))
             has_acted = operation[0] not in ("names", "open") and operation != ("try_lock", "join_lock")
         self.steps.add((turn.role, progress.step))
-        if progress.step is Step.JOIN and turn.role is Role.PROGRAM:
-            self.joined.add([each for each in turn.results if hasattr(each, "clients")][-1].is_lingering)
         process = world.processes[number]._replace(turn=None, memory=progress.memory)
         return self._finished(world.having(number, process, files), number, turn, progress.step)
 
@@ -191,9 +184,7 @@ class Search:
         role = Role.HOST if process.role is Role.PROGRAM else Role.HOST_FOR_COMMANDS
         role, phase = (Role.SUCCESSOR, Phase.CHECKING) if step is Step.SUCCEED else (role, Phase.LOADING)
         slot = world.processes.index(None, self._clients)
-        world = world.having(
-            slot, Process(role, phase, Memory(memory.terms, is_host=True, is_member=bool(self._timers)))
-        )
+        world = world.having(slot, Process(role, phase, Memory(memory.terms, is_host=True)))
         return world.having(number, process._replace(memory=memory), world.files._replace(**{lock: slot}))
 
     def _check_dial(self, world, client, turn):
@@ -238,7 +229,7 @@ class Search:
                 if host := world.processes[number]:
                     polls[number] += not (host.turn or host.stop or world.files.join_lock is not None)
                     assert polls[number] <= POLLS_MAX, "a host outlives its clients"
-                    world = next(self._moves(world, number, [True]))
+                    world = next(self._moves(world, number))
 
 
 def _components(edges):

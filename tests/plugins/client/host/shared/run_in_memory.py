@@ -38,7 +38,6 @@ class Files(NamedTuple):
     next_lock: int | None = None
     join_lock: int | None = None
     guest_lock: int | None = None
-    member_lock: int | None = None
     data_lock: int | None = None
     socket: int | None = None
     entries: frozenset = frozenset()
@@ -82,7 +81,6 @@ class Files(NamedTuple):
             has_host=has_host,
             has_next=self.next_lock is not None,
             is_for_commands=self.guest_lock is not None,
-            is_lingering=not digests - {None} and self.member_lock is not None,
             terms=self.terms,
             waived=frozenset({(DIGESTS.get(self.terms), "observers=optional")}),
             is_served=bool(digests) and self.socket is not None,
@@ -98,8 +96,6 @@ class Memory(NamedTuple):
     has_entry: bool = False
     was_in_force: bool = False
     lock: str | int | None = None
-    is_member: bool = False
-    has_member_lock: bool = False
 
 
 class Turn(NamedTuple):
@@ -147,7 +143,6 @@ class _Entry:
 
 class _Run:
     host_lock, next_lock, join_lock, socket = "host_lock", "next_lock", "join_lock", "socket"
-    member_lock = "member_lock"
 
     def __init__(self, results):
         self._results, self.wanted = list(results), None
@@ -203,12 +198,10 @@ def replay(turn):
     participant.with_own_state = lambda me: me._replace(waited_s=1e9 * turn.has_waited)
     participant.file, participant.lock = _Entry(memory.has_entry), memory.lock and _File(run, memory.lock)
     participant.was_in_force = memory.was_in_force
-    participant.is_member = lambda: memory.is_member
-    participant.member_lock = _File(run, run.member_lock) if memory.has_member_lock else None
     try:
         step = participant.turn(turn.role)
     except _Paused:
         step = None
     has_entry, lock = participant.file.is_in_place(), participant.lock and participant.lock.name
     memory = memory._replace(has_entry=has_entry, was_in_force=participant.was_in_force, lock=lock)
-    return Progress(memory._replace(has_member_lock=bool(participant.member_lock)), run.wanted, step)
+    return Progress(memory, run.wanted, step)

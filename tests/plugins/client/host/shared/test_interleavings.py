@@ -32,14 +32,6 @@ def test_rules_hold_in_every_interleaving_of_three_processes(clients):
     assert ((Role.SUCCESSOR, Step.SUCCEED) in search.steps) == (len(set(clients) - {"command"}) > 1)
 
 
-@pytest.mark.parametrize("timers", [(False, True), (False,)], ids=["it gives up", "it waits forever"])
-@pytest.mark.parametrize("clients", [("plain", "plain"), RELOAD, ADDITION, COMMAND], ids=", ".join)
-def test_rules_hold_for_a_member_that_lingers(clients, timers):
-    search = Search(clients, timers)
-    search.run()
-    assert (True in search.joined) == (clients == ("plain", "plain")), "only a program with its terms may join it"
-
-
 BUGS = {
     "a step is not decided again": (
         (LOOP + "turn", "self._decide(role, is_pausing, is_exclusive=True)", "step"),
@@ -62,7 +54,7 @@ BUGS = {
         "a client has no host",
     ),
     "a host stays": (
-        (DECISION + "decide", "Step.WAIT if facts.clients or lingers else Step.EXIT", "Step.WAIT"),
+        (DECISION + "decide", "Step.WAIT if facts.clients else Step.EXIT", "Step.WAIT"),
         ("plain",),
         "outlives its clients",
     ),
@@ -116,16 +108,3 @@ def test_injected_bug_is_found(name):
     edit, clients, rule = BUGS[name]
     with mutated(Mutation(name, *edit)), pytest.raises(AssertionError, match=rule):
         Search(clients).run()
-
-
-@pytest.mark.parametrize(
-    ("edit", "clients", "rule"),
-    [
-        ((DECISION + "decide", " and not facts.has_next and me", " and me"), RELOAD, "a client has no host"),
-        ((DECISION + "decide", " and me.waited_s < LINGER_S", ""), ("plain",), "outlives its clients"),
-        ((LOOP + "_linger", "self.member_lock.close()", "pass"), ("plain", "plain"), "exiting"),
-    ],
-)
-def test_injected_bug_in_lingering_is_found(edit, clients, rule):
-    with mutated(Mutation(rule, *edit)), pytest.raises(AssertionError, match=rule):
-        Search(clients, [False]).run()

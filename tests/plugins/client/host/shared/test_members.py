@@ -7,12 +7,16 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import pytest
+from click.testing import CliRunner
 
+import trimaran
+from tests.compatibility.released.released_build import package_path, released_build
 from tests.plugins.client.embedded.programs import DEADLINE_S
-from tests.plugins.client.host.shared.hosts import has_host, has_limit, holding, hosts, until
-from tests.plugins.commands.composed import shell
+from tests.plugins.client.host.shared.hosts import has_host, holding, hosts, releases, until
 from tests.servers import free_port
-from trimaran import errors, open_node_blocking, open_store_blocking
+from trimaran import errors, open_store_blocking
+from trimaran_cli import main
+from trimaran_client.file_locks import is_locked
 from trimaran_host.shared.plan import DefaultTimeout
 from trimaran_host.shared.run_directory import RunDirectory
 
@@ -44,10 +48,6 @@ def opened(names, **retentions):
         yield list(map(stack.enter_context, pool.map(member, names)))
 
 
-def stop_reasons():
-    return [line for line in RunDirectory(A).log.read_text().splitlines() if "stopping" in line]
-
-
 def test_default_timeout_is_suspended_and_the_missing_members_are_named(caplog):
     with ThreadPoolExecutor() as pool:
         first = pool.submit(open_member, "a", open_timeout_s=DefaultTimeout(4))
@@ -59,45 +59,24 @@ def test_default_timeout_is_suspended_and_the_missing_members_are_named(caplog):
             until(lambda: "waiting_for_members" not in (RunDirectory(A).path / "notices").read_text())
 
 
-@pytest.mark.parametrize("ending", ["kill", "exit"])
-def test_member_outlasts_its_last_worker_until_the_store_is_closed(ending):
+def test_member_stops_with_its_last_worker_which_waits_for_it():
+    with opened("bc"), holding(WORKER, ".") as worker:
+        worker.communicate(b"\n", DEADLINE_S)
+        assert RunDirectory(A).log.read_text().endswith(" stopped\n")
+
+
+def test_worker_opens_the_store_beside_a_lingering_host_of_release_0_7(tmp_path):
+    Path("slow").mkdir()  # that host would linger for longer than any test waits
+    Path("slow/sitecustomize.py").write_text("from trimaran_host.shared import decision\ndecision.LINGER_S = 1e9")
+    older = ["env", f"PYTHONPATH={package_path(released_build(tmp_path / 'old', 'f73f774'))}:slow"]
     with opened("bc"):
-        with holding(WORKER, ".") as worker:
-            if ending == "exit":
-                worker.communicate(b"\n", DEADLINE_S)
-        with open_member("a") as store:
-            store.put("k", b"v")
-        assert len(hosts(A)) == 1
-        assert not has_host(A)
-
-
-def test_member_without_a_worker_exits_by_itself():
-    with opened("bc"):
-        with holding(WORKER, "."):
-            pass
-        until(lambda: not has_host(A))
-
-
-@pytest.mark.parametrize("by", ["signal", "command", "node", "other settings"])
-def test_lingering_member_makes_way(by):
-    with opened("bc"):
-        # This host would linger for longer than any test waits.
-        Path("slow").mkdir()
-        Path("slow/sitecustomize.py").write_text("from trimaran_host.shared import decision\ndecision.LINGER_S = 1e9")
-        with holding(f"import os\nos.environ['PYTHONPATH'] += ':slow'\n{WORKER}", "."):
-            pass
+        with holding(WORKER, ".", older):
+            until(lambda: is_locked(RunDirectory(A).member_lock))
         try:
-            if by == "signal":
-                os.kill(hosts(A)[0], signal.SIGTERM)
-                until(lambda: not has_host(A))
-            elif by == "command":
-                shell(Path.cwd(), "trimaran check a")
-            elif by == "node":
-                open_node_blocking(config_file="cluster.toml", name="a").close()
-            else:
-                with open_member("a", max_txn_ops=8) as store:
-                    assert has_limit(store)
-            assert not has_host(A)
+            assert "retry in 20 s" in CliRunner().invoke(main, ["check", "a"]).output
+            with open_member("a", open_timeout_s=DEADLINE_S) as store:
+                store.put("k", b"v")
+            assert releases(A) == ["0.7.0", trimaran.__version__]
         finally:
             if has_host(A):
                 os.kill(hosts(A)[-1], signal.SIGKILL)

@@ -1,0 +1,79 @@
+"""Reads a client profile: the folder that `trimaran cluster init` and `cluster add-user` write for each user.
+
+Its file `env` is a shell script, but it is only parsed. The certificates are found relative to the folder, so that can be
+copied. Importing this module is quick.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import shlex
+from contextlib import suppress
+from pathlib import Path
+from typing import Final, NamedTuple
+
+import trimaran
+from trimaran_support.locations import expand_home, path_mistake
+
+SCHEME: Final = "profile://"
+FILE: Final = "env"
+_ENDPOINTS: Final = "ETCDCTL_ENDPOINTS"
+#: The argument of `connect` for each variable that names a file.
+_FILES: Final = {"ETCDCTL_CACERT": "ca_file", "ETCDCTL_CERT": "cert_file", "ETCDCTL_KEY": "key_file"}
+_ASSIGNMENT: Final = re.compile(rf"^[ \t]*(?:export[ \t]+)?({'|'.join([_ENDPOINTS, *_FILES])})=(.*)$", re.MULTILINE)
+#: The script sets this variable to its own folder.
+_OWN_FOLDER: Final = re.compile(r"^\$(trimaran_profile|\{trimaran_profile\})/")
+
+
+class Profile(NamedTuple):
+    """`files` has the arguments of `connect` for the certificates and the key."""
+
+    endpoints: list[str]
+    files: dict[str, str]
+
+
+def read_profile(location: str) -> Profile:
+    """Read the profile that a `profile://` location names. Raises ConfigError."""
+    text = location[len(SCHEME) :]
+    if mistake := path_mistake(text):
+        raise trimaran.ConfigError(f"invalid folder after {SCHEME}: {mistake}")
+    # Links are kept, because a mounted secret is renewed by replacing them.
+    file = Path(expand_home(text), FILE).absolute()
+    try:
+        values = {name: _value(file, name, rest) for name, rest in _assignments(file).items()}
+    except (OSError, UnicodeError) as error:
+        raise trimaran.ConfigError(
+            f"cannot read the client profile in {file.parent} ({error}): pass a folder that `trimaran cluster add-user` "
+            "has created, or a copy of it"
+        ) from error
+    files = {argument: str(file.parent / values[name]) for name, argument in _FILES.items() if values.get(name)}
+    if missing := [path for path in files.values() if not os.access(path, os.R_OK)]:
+        raise trimaran.ConfigError(
+            f"{file} names {missing[0]}, which is missing, or which this user cannot read: copy the whole folder"
+        )
+    if not (endpoints := [each.strip() for each in values.get(_ENDPOINTS, "").split(",") if each.strip()]):
+        raise trimaran.ConfigError(f"{file} is not a client profile: it does not set {_ENDPOINTS}")
+    # As in etcdctl, certificates imply TLS.
+    return Profile([f"https://{each}" if files and "://" not in each else each for each in endpoints], files)
+
+
+def is_profile(folder: Path) -> bool:
+    with suppress(OSError, UnicodeError):
+        return (folder / FILE).is_file() and _ENDPOINTS in _assignments(folder / FILE)
+    return False
+
+
+def _assignments(file: Path) -> dict[str, str]:
+    """The rest of the line for each variable. As in the shell, the last assignment counts."""
+    return dict(_ASSIGNMENT.findall(file.read_text("utf-8-sig")))
+
+
+def _value(file: Path, name: str, rest: str) -> str:
+    with suppress(ValueError):  # an unclosed quote, or several words
+        [word] = shlex.split(rest, comments=True) or [""]
+        if not re.search("[$`]", value := _OWN_FOLDER.sub("", word)):
+            return expand_home(value)
+    raise trimaran.ConfigError(
+        f"{file} is parsed, not run, so {name} must have a plain value, without variables or commands"
+    )
