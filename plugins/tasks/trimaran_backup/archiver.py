@@ -108,7 +108,7 @@ class Archiver:
             await Reviews(run).complete(resumed := await changes.resume(), on_first_snapshot)
             return resumed
 
-        ends_at, needs_review, position = trio.current_time() + STOP_S, False, None
+        needs_review, position = False, None
         with self._last_attempt(STOP_S) as limit:
             position = await self._patiently(changes.flush)
             if is_leader:
@@ -120,7 +120,7 @@ class Archiver:
                 await self._close(run, position)
         # Review the archive now: a short-lived program never gets to it, and has no other member to do it.
         if position and needs_review:
-            left_s = max(0, round(ends_at - trio.current_time(), 1))
+            left_s = max(0, round(limit.deadline - trio.current_time(), 1))
             with self._last_attempt(left_s, "backup_not_reviewed", "keep the store open until it has saved a snapshot"):
                 if await run.is_alone():
                     await Reviews(run).make_up(position)

@@ -42,6 +42,7 @@ async def _extend(run: Run, limit: trio.CancelScope, longest: float, is_saving: 
     usual = limit.deadline
     await is_saving.wait()
     limit.deadline = longest
+    run.log.info("backup_awaits_first_snapshot", limit_s=launcher.FIRST_SNAPSHOT_S)
     await run.in_thread(run.launcher.on_long_stop)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(keeper.beat, run)  # or a standby would take over after 20 s, without these writes

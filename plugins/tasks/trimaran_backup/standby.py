@@ -40,6 +40,10 @@ _REMEDIES: Final = (
     "It takes over after that has closed or fallen silent. For a copy, use `trimaran snapshot restore` "
     "without backup_url; for several replicas, use PostgreSQL or a cluster"
 )
+_YIELDING: Final = (
+    "this store has been a standby for over five minutes, so its reads may be old. The backup's owner has stopped, and this "
+    "store takes over for a waiting write, once a newer store has had 20 s to do so"
+)
 
 
 def standby_reason(owner: object) -> str:
@@ -115,7 +119,7 @@ class Standby:
                 self._log.info("backup_claimed", url=str(ownership.destination))
                 self._gate.open()
             else:
-                self._gate.pause(standby_reason(ownership.owner))
+                self._gate.pause(_YIELDING if verdict is Verdict.YIELDING else standby_reason(ownership.owner))
                 return False
         except (ArchiveError, StorageError, ConfigError) as error:
             self._gate.pause(f"this store is a standby, and cannot take over the backup: {error}")

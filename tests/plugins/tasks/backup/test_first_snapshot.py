@@ -61,7 +61,7 @@ def test_close_waits_for_the_first_snapshot_and_keeps_its_heartbeat(tmp_path, ma
         until(has_outlasted_the_usual_limit)
         may_save.set()
     closing.result()
-    assert not logged(caplog, "backup_not_flushed")
+    assert not logged(caplog, "backup_not_flushed") + logged(caplog, "backup_not_reviewed")
     assert (len(list(tmp_path.glob("backup/closed-*"))), run("next")) == (1, 2)
 
 
