@@ -22,7 +22,7 @@ from trimaran_cli.ctl.printer import Table, show_table
 from trimaran_cli.into_log import target_directory
 from trimaran_cli.new_member import new_member_flags
 from trimaran_cli.offline import OfflineCommand
-from trimaran_cli.settings import warn_of_unused_member_settings
+from trimaran_cli.settings import require_destination, warn_of_unused_member_settings
 from trimaran_cli.snapshot_save import key_file_flag, save
 from trimaran_cli.snapshot_source import SnapshotSource, local_file
 from trimaran_cli.values import TimeType, UserPath
@@ -146,6 +146,7 @@ def restore(
         raise click.UsageError(f"--bump-revision {bump_revision} requires --mark-compacted")
     if mark_compacted and not bump_revision:
         raise click.UsageError("--mark-compacted requires a positive --bump-revision, for example 1000000000")
+    require_destination(click.get_current_context())
     try:
         with target_directory(flags, reserves=True) as made:
             warn_of_unused_member_settings(click.get_current_context(), into_log=made is not None)

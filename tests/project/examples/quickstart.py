@@ -12,7 +12,12 @@ from tests.plugins.client.host.shared.hosts import until
 from tests.servers import REPOSITORY, child_environment, free_port
 
 EXAMPLES, PAGE = REPOSITORY / "docs/examples", (REPOSITORY / "docs/quickstart.md").read_text()
-SERVE, USE, RESTORE, GROW = (each.strip() for each in re.findall(r"```sh\n(.*?)```", PAGE, re.DOTALL))
+SERVE, USE, RESTORE, TO_POSTGRESQL, ON_POSTGRESQL, TO_CLUSTER, RUN_CLUSTER, ON_CLUSTER = (
+    each.strip() for each in re.findall(r"```sh\n(.*?)```", PAGE, re.DOTALL)
+)
+[MEMBER_FILE] = re.findall(r"```toml\n(.*?)```", PAGE, re.DOTALL)
+#: For members inside the workers, which the page only links to.
+GROW = "trimaran cluster init prod --from ./data"
 DJANGO_TEST = re.search("`(python -m django .*?)`", PAGE)[1]
 SERVERS = {
     "shop": f"{SERVE} --port ",
@@ -21,9 +26,9 @@ SERVERS = {
 
 
 @contextmanager
-def serving(folder, *flags, server=None, **variables):
+def serving(folder, *flags, server=None, prefix=(), **variables):
     port = free_port()
-    command = [sys.executable, "-m", *f"{server or SERVERS[folder.name]}{port}".split(), *flags]
+    command = [*prefix, sys.executable, "-m", *f"{server or SERVERS[folder.name]}{port}".split(), *flags]
     given = child_environment() | {"HOME": str(folder), "XDG_RUNTIME_DIR": str(folder)} | variables
     with (
         (folder / "output").open("a") as output,

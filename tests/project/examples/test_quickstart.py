@@ -55,7 +55,7 @@ def test_its_own_tests_pass(folder):
 
 
 @pytest.mark.long
-def test_service_runs_is_restored_and_grows_into_a_cluster(folder):
+def test_service_runs_is_restored_and_grows_into_members_in_its_workers(folder):
     with serving(folder, BACKUP_URL="backup") as http:
         ready(http)
         until(lambda: "since the last report" in (folder / "output").read_text())
