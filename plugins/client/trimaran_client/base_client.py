@@ -12,7 +12,6 @@ from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import TypeVar, overload
 
-import anyio
 from google.protobuf.message import Message
 
 from trimaran.api.errors import EmptyKey
@@ -45,6 +44,7 @@ from trimaran_client.requests import (
 )
 from trimaran_client.responses import Responses
 from trimaran_client.scanning import Scan
+from trimaran_client.tasks import task_identity
 from trimaran_client.timeouts import one_call
 from trimaran_client.undo import times
 from trimaran_client.undo.history import History
@@ -81,7 +81,7 @@ class BaseClient:
             raise RuntimeError(
                 "aclose() is not supported here: this client closes with its `async with` block or its parent client"
             )
-        begin_closing(self.backend, anyio.get_current_task().coro)
+        begin_closing(self.backend, task_identity())
         await self.closing()
 
     @property

@@ -10,8 +10,12 @@ from __future__ import annotations
 import logging
 import threading
 import traceback
+from collections.abc import Iterator
+from contextlib import contextmanager
 from queue import SimpleQueue
 from typing import Final
+
+from trimaran_client.django_connections import close_django_connections
 
 LOG: Final = logging.getLogger("trimaran.client")
 NODE_LOG: Final = logging.getLogger("trimaran")
@@ -54,13 +58,24 @@ class LogRelay:
     def _run(self) -> None:
         reported = 0
         while (record := self._records.get()) is not None:
-            try:
+            with _printing_errors():
                 logging.getLogger(record.name).handle(record)
                 if (dropped := self._dropped) > reported and self._records.empty():
                     NODE_LOG.warning("slow logging handlers: %d records dropped", dropped - reported)
                     reported = dropped
-            except Exception:  # a faulty handler must not end all logging
-                traceback.print_exc()
+            if self._records.empty():  # a handler may have stored the records in a database
+                with _printing_errors():
+                    close_django_connections()
+        with _printing_errors():
+            close_django_connections()
+
+
+@contextmanager
+def _printing_errors() -> Iterator[None]:
+    try:
+        yield
+    except Exception:  # a faulty handler must not end all logging
+        traceback.print_exc()
 
 
 def current_relay() -> LogRelay | None:

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import sys
+import weakref
 from collections.abc import Callable, Coroutine, Iterable
 from contextvars import Context
 from enum import IntEnum
@@ -71,6 +72,15 @@ async def wait_uninterrupted(events: Callable[[], Iterable[anyio.Event]]) -> Non
                 cancellation = cancellation or error
     if cancellation is not None:
         raise cancellation
+
+
+def task_identity() -> object:
+    """Identify the current task, for comparisons with `==`, without keeping it alive.
+
+    A task may consist of one step of an async generator, as with `ensure_future(anext(items))`. A reference to it, or to its
+    coroutine, would keep the generator from being closed when the program drops it, and so from releasing its lock or job.
+    """
+    return weakref.ref(asyncio.current_task() if in_asyncio_task() else sys.modules["trio"].lowlevel.current_task())
 
 
 def in_asyncio_task() -> bool:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 from contextlib import suppress
+from typing import TYPE_CHECKING, NoReturn
 
 from trimaran.api.errors import ApiError, Canceled, Repairing, Stopped, WatchCanceled
 from trimaran_client.backend import Backend, WatchStream
@@ -54,6 +55,11 @@ class Watch:
 
     def __aiter__(self) -> AsyncIterator[Event]:
         return self
+
+    if not TYPE_CHECKING:  # a type checker would accept the loop
+
+        def __iter__(self) -> NoReturn:
+            raise TypeError("this watch is async: use `async with ... as watch:` and `async for event in watch`")
 
     async def __anext__(self) -> Event:
         self._lifetime.check_owner()

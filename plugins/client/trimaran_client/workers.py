@@ -14,7 +14,7 @@ from trimaran_client.durations import seconds
 from trimaran_client.forking import Process
 from trimaran_client.in_progress import POLL_S, Doer, Work, in_progress
 from trimaran_client.log_relay import LOG
-from trimaran_client.tasks import wait_uninterrupted
+from trimaran_client.tasks import task_identity, wait_uninterrupted
 
 #: How long a closing client lets a run continue by default. Docker allows 10 s for the whole shutdown.
 DRAIN_S: Final = 5.0
@@ -106,7 +106,7 @@ class Workers:
 
     def _blocks(self) -> list[Work]:
         ended = [] if (main := threading.main_thread()).is_alive() else [main]
-        skipped = *ended, *self._places.copy(), *self.closers, anyio.get_current_task().coro
+        skipped = *ended, *self._places.copy(), *self.closers, task_identity()
         return [work for work in in_progress().all() if self._owns(work) and work.doer.identity not in skipped]
 
     def _owns(self, work: Work) -> bool:

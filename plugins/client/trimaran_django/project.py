@@ -5,10 +5,13 @@ Invariant: a test run never opens the configured store, and starts no job.
 
 from __future__ import annotations
 
+import atexit
 import os
 import sys
+import unittest
 from collections.abc import Callable, Hashable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
+from functools import wraps
 from pathlib import Path
 from traceback import walk_stack
 from typing import Any, Final, NamedTuple
@@ -22,6 +25,7 @@ import trimaran
 from trimaran_client.blocking.client import OpenClient
 from trimaran_client.forking import Process
 from trimaran_client.log_relay import LOG
+from trimaran_django.spare import SpareStore, open_test_store
 
 #: The settings that a test's store inherits. They decide which requests succeed, and write nothing.
 _FOR_TESTS: Final = ("admission", "max_request_bytes", "max_txn_ops")
@@ -37,13 +41,15 @@ class Declaration(NamedTuple):
 
 class Project:
     def __init__(self) -> None:
-        #: Set by the test runner and the pytest plugin.
+        #: Set by the test runner, the pytest plugin and `manage.py test`.
         self.is_isolated = False
         #: By their handles.
         self.jobs: dict[object, Declaration] = {}
         self.started_in: Process | None = None
         #: Has one client at most. A lock would be unsafe in a fork, so threads may open several, and `setdefault` chooses.
         self.opened: dict[None, OpenClient] = {}
+        self._spare = SpareStore()
+        self._is_in_test = False
 
     def client(self) -> OpenClient:
         if (client := self.opened.get(None)) is None:
@@ -60,17 +66,47 @@ class Project:
     def isolate(self) -> None:
         if (client := self.opened.get(None)) and client.inner.backend.endpoints:
             raise ImproperlyConfigured("the real store was opened before the tests began: do not call it at import")
+        if not self.is_isolated:
+            atexit.register(self.end_tests)
         self.is_isolated = True
         self.close()
 
+    def isolate_test_cases(self) -> None:
+        """Like `isolate`, and give each unittest case its own store. Every runner calls a case, whatever else it replaces."""
+        self.isolate()
+        if not hasattr(call := unittest.TestCase.__call__, "trimaran_isolates"):
+
+            @wraps(call)
+            def call_isolated(*args: Any, **kwargs: Any) -> Any:
+                with self.one_test():
+                    return call(*args, **kwargs)
+
+            vars(call_isolated)["trimaran_isolates"] = True
+            unittest.TestCase.__call__ = call_isolated  # type: ignore[method-assign]
+
+    def end_tests(self) -> None:
+        self.close()
+        self._spare.close()
+
     @contextmanager
     def one_test(self) -> Iterator[None]:
-        """Give the block an empty store, and undo its changes to the jobs, except those of modules that it imports."""
+        """Give the block an empty store, and undo its changes to the jobs, except those of modules that it imports.
+
+        Inside another such block, as when a test runs another, it does nothing.
+        """
+        if self._is_in_test:
+            yield
+            return
         before = self.jobs.copy()
         self.close()
+        if settings.configured:
+            with suppress(ImproperlyConfigured, AttributeError, TypeError):  # the first call reports invalid settings
+                self._spare.prepare(_for_tests(_given()))
+        self._is_in_test = True
         try:
             yield
         finally:
+            self._is_in_test = False
             self.jobs = before | {handle: job for handle, job in self.jobs.items() if job.is_from_import}
             self.close()
 
@@ -85,11 +121,9 @@ class Project:
             start_job()
 
     def _open(self) -> OpenClient:
-        given = getattr(settings, "TRIMARAN", {})
-        if not isinstance(given, dict):
-            raise ImproperlyConfigured('settings.TRIMARAN must be a dict, such as {"location": BASE_DIR / "data"}')
-        if self.is_isolated or (_is_test_run() and not apps.ready):  # apps load before the test runner does
-            return trimaran.open_node_blocking(storage="memory", **_for_tests(given))
+        given = _given()
+        if self.is_isolated or (_is_test_run() and not apps.ready):  # pytest-django loads the apps first
+            return self._spare.take(for_tests := _for_tests(given)) or open_test_store(for_tests)
         if _is_test_run():
             raise ImproperlyConfigured(
                 'a test would use the real store: set TEST_RUNNER = "trimaran_django.testing.Runner", or give pytest '
@@ -136,9 +170,18 @@ def _warn_if_forked(**_: object) -> None:
 
 def _is_test_run() -> bool:
     """Recognizes the usual commands, as a safeguard for a project that has not set up its tests."""
-    if "pytest" in sys.modules and {"PYTEST_VERSION", "PYTEST_CURRENT_TEST"} & os.environ.keys():
-        return True
+    is_pytest = "pytest" in sys.modules and bool({"PYTEST_VERSION", "PYTEST_CURRENT_TEST"} & os.environ.keys())
+    return is_pytest or _is_test_command()
+
+
+def _is_test_command() -> bool:
     return sys.argv[1:2] == ["test"] and Path(sys.argv[0]).stem in ("manage", "django-admin", "__main__")
+
+
+def _given() -> dict[str, Any]:
+    if not isinstance(given := getattr(settings, "TRIMARAN", {}), dict):
+        raise ImproperlyConfigured('settings.TRIMARAN must be a dict, such as {"location": BASE_DIR / "data"}')
+    return given
 
 
 def _for_tests(given: dict[str, Any]) -> dict[str, Any]:
@@ -149,3 +192,7 @@ def _for_tests(given: dict[str, Any]) -> dict[str, Any]:
             each for each in ([flags] if isinstance(flags, str) else flags) if each.startswith("admission.")
         ],
     }
+
+
+if _is_test_command():  # an editor may replace the project's runner with --testrunner
+    PROJECT.isolate_test_cases()

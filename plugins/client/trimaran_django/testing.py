@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 import inspect
-import unittest
 from collections.abc import Awaitable
 from contextlib import ExitStack
-from typing import Any, Final
+from typing import Any
 
 from asgiref.sync import async_to_sync
 from django.test import runner
@@ -17,8 +16,6 @@ from trimaran_django.lazy import DeclaredConsumer
 from trimaran_django.project import PROJECT
 
 __all__ = ["Runner", "run_jobs"]
-
-_CURRENT_TEST: Final = ExitStack()
 
 
 def run_jobs() -> int:
@@ -55,32 +52,10 @@ async def _awaited(call: Awaitable[object]) -> None:
     await call
 
 
-class _Isolating(unittest.TestResult):
-    def startTest(self, test: unittest.TestCase) -> None:  # noqa: N802
-        _CURRENT_TEST.enter_context(PROJECT.one_test())
-        super().startTest(test)
-
-    def stopTest(self, test: unittest.TestCase) -> None:  # noqa: N802
-        super().stopTest(test)
-        _CURRENT_TEST.close()
-
-
-class _RemoteResult(_Isolating, runner.RemoteTestResult):  # type: ignore[misc]
-    def __init__(self, *args: Any, **kwargs: Any) -> None:
-        super().__init__(*args, **kwargs)
-        PROJECT.close()  # a forked worker may have its parent's node
-
-
-class _RemoteRunner(runner.RemoteTestRunner):  # type: ignore[misc]
-    resultclass = _RemoteResult
-
-
 class _ParallelSuite(runner.ParallelTestSuite):  # type: ignore[misc]
-    runner_class = _RemoteRunner
-
     def process_setup(*_: object) -> None:
         """Isolate a spawned worker. Django calls this without an instance."""
-        PROJECT.isolate()
+        PROJECT.isolate_test_cases()
 
 
 class Runner(runner.DiscoverRunner):  # type: ignore[misc]
@@ -89,12 +64,9 @@ class Runner(runner.DiscoverRunner):  # type: ignore[misc]
     parallel_test_suite = _ParallelSuite
 
     def setup_test_environment(self, **kwargs: Any) -> None:
-        PROJECT.isolate()
+        PROJECT.isolate_test_cases()
         super().setup_test_environment(**kwargs)
 
     def teardown_test_environment(self, **kwargs: Any) -> None:
-        PROJECT.close()
+        PROJECT.end_tests()
         super().teardown_test_environment(**kwargs)
-
-    def get_resultclass(self) -> type:
-        return type("Result", (_Isolating, super().get_resultclass() or unittest.TextTestResult), {})

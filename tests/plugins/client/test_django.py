@@ -83,6 +83,80 @@ class First(TestCase):
 class Second(First):
     pass
 """
+REPORTING = """
+import unittest
+from trimaran_django.testing import Runner
+
+class Reporting(Runner):
+    def run_suite(self, suite, **_):
+        return unittest.TextTestRunner().run(suite)
+"""
+#: The tests run in the order of their names.
+MOCKING = """
+import multiprocessing, threading, unittest
+from datetime import UTC, datetime
+from unittest.mock import Mock, patch
+
+import trimaran
+from django.test import SimpleTestCase, override_settings
+from trimaran_django import project, spare, store
+
+spare._OPEN_S, spares = 3, []
+
+def count():
+    assert store.increment("n") == 1
+
+class A(SimpleTestCase):
+    @patch("socket.socket")
+    def test_1_mocked_socket(self, _):
+        count()
+
+    def test_2_unused(self):
+        spares.append(project.PROJECT._spare._opened[None])
+
+    def test_3_unused_store_is_kept(self):
+        assert project.PROJECT._spare._opened[None] is spares[0]
+
+    @override_settings(TRIMARAN={"max_txn_ops": 1})
+    def test_4_other_settings(self):
+        self.assertRaises(trimaran.errors.TooManyOps, store.txn, success=[trimaran.Get("k")] * 2)
+
+    def test_5_fork(self):
+        (child := multiprocessing.get_context("fork").Process(target=count)).start()
+        child.join()
+        assert child.exitcode == 0
+
+    def test_6_nested(self):
+        count()
+        assert unittest.FunctionTestCase(lambda: store.increment("n"))(unittest.TestResult()).wasSuccessful()
+        assert store.increment("n") == 3
+
+class B(SimpleTestCase):
+    @classmethod
+    def setUpClass(cls):
+        cls.socket = patch("socket.socket")
+        cls.socket.start()
+
+    def test_1_unused(self):
+        pass
+
+    def test_2_first_call_tries_again(self):
+        self.socket.stop()
+        count()
+
+def send_report(run):
+    store.put("sent", run.due_at.isoformat().encode(), ttl_s=86400)
+
+{manual}
+
+class Z(SimpleTestCase):
+    @classmethod
+    def setUpClass(cls):
+        cls.enterClassContext(patch.object(threading.Thread, "start", threading.Thread.run))
+
+    def test_unused_although_opening_hangs(self):
+        pass
+"""
 MANAGE = """
 import multiprocessing, os
 from django.core.management import execute_from_command_line
@@ -98,6 +172,7 @@ def project(tmp_path, monkeypatch):
     monkeypatch.setenv("DJANGO_SETTINGS_MODULE", "settings")
     for name, text in {"settings": SETTINGS, "jobs": JOBS, "test_jobs": TESTS, "manage": MANAGE}.items():
         (tmp_path / f"{name}.py").write_text(text)
+    (tmp_path / "reporting.py").write_text(REPORTING)
     (tmp_path / "imported_late.py").write_text("from jobs import app\n(queue := app.work_queue('late')).consume(id)")
     return tmp_path
 
@@ -111,12 +186,41 @@ def project(tmp_path, monkeypatch):
         ("METHOD=spawn python manage.py test --parallel 2 --debug-sql", "Ran 4 tests"),
         ("pytest -p trimaran_django.fixtures -n 2", "4 passed"),
         ("! pytest", "would use the real store"),
-        ("! python manage.py test --testrunner django.test.runner.DiscoverRunner", "would use the real store"),
+        ("python manage.py test --testrunner django.test.runner.DiscoverRunner", "Ran 4 tests"),
+        (
+            "METHOD=spawn python manage.py test --parallel 2 --testrunner django.test.runner.DiscoverRunner",
+            "Ran 4 tests",
+        ),
+        ("cp manage.py other.py; python other.py test --testrunner reporting.Reporting", "Ran 4 tests"),
+        ("cp manage.py other.py; METHOD=spawn python other.py test --parallel 2", "Ran 4 tests"),
     ],
 )
 def test_commands_and_tests_leave_the_configured_store_alone(project, command, expected):
     assert expected in shell(project, f"{command} 2>&1")
     assert not list(project.glob("real-*"))
+
+
+def test_mocks_do_not_break_the_store_or_tests_that_never_use_it(project):
+    manual = re.search("class ReportTests[^`]*", (REPOSITORY / "docs/django.md").read_text())[0]
+    (project / "mocking.py").write_text(MOCKING.replace("{manual}", manual))
+    assert re.search(r"Ran 10 tests.*\n\nOK", shell(project, "python manage.py test mocking 2>&1"))
+
+
+def test_async_view_enqueues_on_commit_as_in_the_manual(project):
+    program = f"""
+        import asyncio, django, trimaran_django
+        django.setup()
+        from asgiref.sync import sync_to_async
+        from jobs import first as orders
+
+        async def view(value):
+            {re.search("`(await sync_to_async.orders.*?)`", (REPOSITORY / "docs/django.md").read_text())[1]}
+
+        asyncio.run(view(b"1"))
+        print(orders.count())
+        trimaran_django.stop()
+    """
+    assert run(program, project) == ["1"]
 
 
 def test_jobs_run_after_start_and_after_their_commit(project):
@@ -185,7 +289,7 @@ IMPORTS = "import asyncio, logging, psycopg, sys, time, trimaran\nlogging.getLog
     "options",
     [
         {},
-        {"CONN_MAX_AGE": None, "CONN_HEALTH_CHECKS": True},
+        {"CONN_MAX_AGE": None},
         {"OPTIONS": {"pool": {"min_size": 1, "max_size": 1}}, "CONN_HEALTH_CHECKS": True},
     ],
     ids=["default", "persistent", "pool"],
@@ -193,9 +297,8 @@ IMPORTS = "import asyncio, logging, psycopg, sys, time, trimaran\nlogging.getLog
 def test_each_run_has_a_working_connection(postgres, tmp_path, options):
     database = {"ENGINE": "django.db.backends.postgresql", "NAME": "postgres", "USER": USER, **options}
     program = f"""
-import django.conf, django.db, warnings
+import django.conf, django.db
 from asgiref.sync import sync_to_async
-warnings.filterwarnings("ignore", ".*psycopg.Connection")  # a persistent one ends with its thread
 django.conf.settings.configure(DATABASES={{"default": {database | {"HOST": "127.0.0.1", "PORT": postgres.port}}}})
 django.setup()
 
@@ -211,6 +314,30 @@ functions = [query, query_async]
 django.db.connection.close_pool()
 """
     assert run(IMPORTS + program, tmp_path, postgres.dsn()) == ["1"] * 8
+
+
+def test_logging_handler_does_not_keep_its_connection(postgres, tmp_path):
+    database = {"ENGINE": "django.db.backends.postgresql", "NAME": "postgres", "USER": USER, "CONN_MAX_AGE": None}
+    program = f"""
+import django.conf, django.db, queue
+django.conf.settings.configure(DATABASES={{"default": {database | {"HOST": "127.0.0.1", "PORT": postgres.port}}}})
+django.setup()
+
+class Storing(logging.Handler):
+    def emit(self, record):
+        django.db.connection.ensure_connection()
+        opened.put(django.db.connection.connection)
+
+opened = queue.Queue()
+logging.getLogger("trimaran.client").addHandler(Storing())
+with trimaran.open_node_blocking(storage="memory") as node:
+    node.periodic("job", 3600, lambda: 1 / 0)
+    connection = opened.get()
+    while not connection.closed:
+        time.sleep(0.01)
+    print("closed")
+"""
+    assert run(IMPORTS + program, tmp_path) == ["closed"]
 
 
 def test_manuals_functions_for_sqlalchemy_and_flask_have_working_connections(postgres, tmp_path):

@@ -1,14 +1,15 @@
-"""Treats a run as Django treats a request: broken and expired database connections are closed before and after it.
+"""Gives each run its own database connections: Django's are closed before and after it.
 
-Does nothing unless the program has configured Django. Source: django/db/__init__.py and core/handlers/asgi.py (behaviour).
+`CONN_MAX_AGE` cannot apply, because the next run may have another thread, and a connection belongs to its thread.
+Does nothing unless the program has configured Django. Source: django/core/handlers/asgi.py (behaviour).
 """
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Awaitable, Iterator
 from contextlib import AsyncExitStack, contextmanager, suppress
 
+from trimaran_client.django_connections import close_django_connections, uses_django
 from trimaran_client.log_relay import LOG
 from trimaran_client.tasks import in_asyncio_task
 
@@ -27,13 +28,13 @@ async def with_clean_connections(call: Awaitable[object]) -> None:
 
     This is not a context manager, because `asyncio.run` closes async generators before the run is interrupted.
     """
-    if not (_uses_django() and in_asyncio_task()):  # `sync_to_async` needs asyncio
+    if not (uses_django() and in_asyncio_task()):  # `sync_to_async` needs asyncio
         await call
         return
     from asgiref.sync import ThreadSensitiveContext, sync_to_async
 
     await (stack := AsyncExitStack()).enter_async_context(ThreadSensitiveContext())
-    stack.push_async_callback(sync_to_async(_clean), is_last_use=True)
+    stack.push_async_callback(sync_to_async(_clean))
     try:
         await call
     finally:
@@ -41,19 +42,9 @@ async def with_clean_connections(call: Awaitable[object]) -> None:
             await stack.aclose()
 
 
-def _uses_django() -> bool:
-    return "django.db" in sys.modules and getattr(
-        getattr(sys.modules.get("django.conf"), "settings", None), "configured", False
-    )
-
-
-def _clean(*, is_last_use: bool = False) -> None:
-    """Close Django's old connections (all at the last use). Only logs a failure, so no finished job is repeated."""
-    if _uses_django():
-        from django import db
-
-        try:
-            db.reset_queries()  # with DEBUG, each connection keeps them
-            (db.connections.close_all if is_last_use else db.close_old_connections)()
-        except Exception:
-            LOG.exception("Django's old database connections could not be closed")
+def _clean() -> None:
+    """Only logs a failure, so that no finished job is repeated."""
+    try:
+        close_django_connections()
+    except Exception:
+        LOG.exception("Django's database connections could not be closed")

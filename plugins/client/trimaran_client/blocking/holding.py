@@ -16,7 +16,7 @@ from contextlib import AbstractAsyncContextManager, AbstractContextManager, asyn
 from dis import opmap
 from functools import partial, wraps
 from types import MethodType, TracebackType
-from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, NoReturn, Protocol, TypeVar
 
 import anyio
 import trio
@@ -207,6 +207,9 @@ class GivingManager(BlockManager[B]):
 
         def __getattr__(self, name: str) -> object:
             raise AttributeError(f"this context manager has no attribute {name!r}: {self._hint}", name=name, obj=self)
+
+        def __iter__(self) -> NoReturn:
+            raise TypeError("this context manager is not iterable: use `with ... as value:` and iterate over `value`")
 
 
 class Entering(GivingManager[B]):

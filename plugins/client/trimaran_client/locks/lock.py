@@ -31,6 +31,7 @@ from trimaran_client.locks.states import State
 from trimaran_client.locks.uses import Use, Uses
 from trimaran_client.namespace import unwrapped
 from trimaran_client.requests import KeyLike, encode_key
+from trimaran_client.tasks import task_identity
 from trimaran_client.timeouts import CLEAN_UP_S, shared_deadline
 
 P = ParamSpec("P")
@@ -146,7 +147,7 @@ class Lock:
         self._uses: Uses[Any] = Uses(what, has_timeout=timeout_s is not None)
 
     async def __aenter__(self) -> Mutex:
-        use = Use(self._once(), anyio.get_current_task().coro, sys._getframe(1), self._target)
+        use = Use(self._once(), task_identity(), sys._getframe(1), self._target)
         self._uses.check_not_nested(use)
         mutex = await use.block.__aenter__()
         self._uses.add(use)
@@ -155,7 +156,7 @@ class Lock:
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        await self._uses.pop(anyio.get_current_task().coro, sys._getframe(1)).__aexit__(kind, error, trace)
+        await self._uses.pop(task_identity(), sys._getframe(1)).__aexit__(kind, error, trace)
 
     def __call__(self, function: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, Coroutine[Any, Any, T]]:
         """Hold the lock during each call of `function`."""

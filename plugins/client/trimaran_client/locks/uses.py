@@ -60,7 +60,7 @@ class Uses(Generic[B]):
         in_any_context = [(self, key) for key in list(self._open)] if blocks_loop else []
         for uses, key in (*_ENTERED.get(), *in_any_context):
             outer = uses._get(key)
-            if outer is None or outer.holder is not new.holder or outer.process is not new.process:
+            if outer is None or outer.holder != new.holder or outer.process is not new.process:
                 continue
             would_hang = outer.target == new.target and not self._has_timeout
             if uses is self or (would_hang and any(frame is outer.frame for frame, _ in walk_stack(new.frame))):
@@ -83,7 +83,7 @@ class Uses(Generic[B]):
         entered = [key for uses, key in reversed(_ENTERED.get()) if uses is self]
         found = {key: use for key in list(self._open) if (use := self._get(key))}
         own = [key for key in reversed(found) if found[key].frame is frame]
-        own += [key for key in entered if key in found and found[key].holder is holder]
+        own += [key for key in entered if key in found and found[key].holder == holder]
         for key in own + sorted(found, key=lambda key: found[key].process.is_ancestor):
             if use := self._open.pop(key, None):
                 return use.block

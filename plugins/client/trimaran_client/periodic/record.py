@@ -45,7 +45,7 @@ class StoredRun(NamedTuple):
 class Record(NamedTuple):
     #: All periods up to this time have had their run.
     since: float
-    #: Only for display: each worker uses its own schedule.
+    #: Each worker uses its own schedule. This is for display, and shows a starting worker that the schedule has changed.
     next_at: float
     last: StoredRun | None = None
     #: When a worker first found `since` to be far in its future, by its own clock.

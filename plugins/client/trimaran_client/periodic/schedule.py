@@ -48,6 +48,20 @@ class Schedule:
         since = now if callable(self._every) else now - self._every
         return Record(since, self._after(since))
 
+    def adopted(self, record: Record, now: float) -> Record:
+        """The record as a starting worker stores it, whose schedule function may differ from the one that wrote it.
+
+        A time that has passed only by the new function is from before the deployment, so the job counts from now. But if
+        that time is nearer to the stored `next_at` than the following one, it stands for that run, and is made up.
+        Deployed at noon, a move from 08:00 to 09:00 waits for tomorrow, and one from 15:00 to 09:00 runs now.
+        """
+        if not (callable(self._every) and (missed := self._after(record.since)) <= now < record.next_at):
+            return record
+        following = self._after(now)
+        if record.last is not None and record.next_at - missed < abs(following - record.next_at):
+            return record
+        return Record(now, following, record.last)
+
     def noted(self, record: Record, now: float) -> Record:
         """The record as it should be stored."""
         is_noted = record.noticed_at is not None and record.noticed_at <= now + CLOCK_SKEW_S

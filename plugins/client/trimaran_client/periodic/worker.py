@@ -74,6 +74,8 @@ class Worker(BaseWorker):
         self._job, self._client = job, job.client
         #: The time at which this worker started the last run of a finite schedule. If its clock is ahead, others continue.
         self._finished_at = NEVER
+        #: Whether it has compared its schedule with the record. Only once, or two schedules could postpone each other.
+        self._has_adopted = False
         is_reloaded = "true" in map(os.getenv, _RELOADER_VARIABLES)
         self._parent_label = f"{SYSTEM.process_label().rpartition(':')[0]}:{os.getppid()}" if is_reloaded else None
         self._namesakes = _STARTED.setdefault((Process.current, unwrapped(self._backend, job.key)[1]), deque())
@@ -125,6 +127,11 @@ class Worker(BaseWorker):
                 await until_deleted(self._client, holder, revision)
             elif stored is None or record is None:
                 await self._client.txn(compare=[Key(key).missing], success=[Put(key, schedule.first(now).encode())])
+            elif not self._has_adopted:
+                adopted, unchanged = schedule.adopted(record, now), [Key(key).value == stored.value]
+                self._has_adopted = adopted == record or bool(
+                    await self._client.txn(compare=unchanged, success=[Put(key, adopted.encode())])
+                )
             elif (noted := schedule.noted(record, now)) != record:
                 LOG.warning(
                     "%s last ran for %s, which is in the future: a clock is wrong", self._what, utc(noted.since)

@@ -37,6 +37,7 @@ from trimaran_client.queues.job_keys import QueueKeys, RetryPolicy, Waiting
 from trimaran_client.queues.queue import QueueEmpty
 from trimaran_client.requests import Get, Txn, prefix_bounds
 from trimaran_client.system import SYSTEM
+from trimaran_client.tasks import task_identity
 from trimaran_client.timeouts import CLEAN_UP_S, GRACE_S, left_s, shared_deadline
 from trimaran_client.values import EventKind, RangePage, WatchCompacted
 from trimaran_client.wall_clock import CLOCK_POLL_S, CLOCK_SKEW_S
@@ -105,7 +106,7 @@ class Delivery(ClaimBlock[Job]):
         return job
 
     async def __aenter__(self) -> Job:
-        self._doer = self._doer or Doer(anyio.get_current_task().coro, running_loop(), is_daemon=False)
+        self._doer = self._doer or Doer(task_identity(), running_loop(), is_daemon=False)
         spent_s, what = self.attempt.spent_s, f"no job was taken from {self._name}"
         deadline = math.inf if self.timeout_s is None else anyio.current_time() + self.timeout_s - spent_s
         with self._lifetime.opening(), responding_within(self.timeout_s, what, spent_s):

@@ -65,7 +65,7 @@ class Balancer:
         probe_interval_s: float,
         status: Callable[[Channel], Awaitable[pb.StatusResponse]],
     ) -> None:
-        self._settings = settings
+        self.settings = settings
         self._tasks = tasks
         self._random = random
         self._probe_interval_s = probe_interval_s
@@ -113,7 +113,7 @@ class Balancer:
         self._note_change()
 
     def channel(self, endpoint: ServerEndpoint) -> Channel:
-        return Channel(endpoint, self._settings, self._tasks)
+        return Channel(endpoint, self.settings, self._tasks)
 
     def find(self, url: str) -> Subchannel | None:
         return next((sub for sub in self._subchannels if sub.endpoint.url == url), None)

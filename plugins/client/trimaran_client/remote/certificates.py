@@ -54,6 +54,10 @@ class CertificateFiles:
         self._context: ssl.SSLContext | None = None
         self._contents: list[bytes | None] = []
 
+    @property
+    def is_default(self) -> bool:
+        return self._verify and not any(self._files)
+
     def context(self) -> ssl.SSLContext:
         """For the files as they are now. Raises ValueError if they have never been usable.
 

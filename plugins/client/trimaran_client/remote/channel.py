@@ -71,6 +71,12 @@ class ChannelSettings:
     #: Called when a server has responded, before any call is sent to it. It may raise DialFailed.
     after_dial: Callable[[ServerEndpoint], None] | None = None
 
+    def scheme_advice(self, endpoint: ServerEndpoint) -> str:
+        """What to change if the program has TLS options, but this endpoint is plain HTTP by default; otherwise ""."""
+        if not endpoint.lacks_scheme or (self.tls is None and self.certificates.is_default):
+            return ""
+        return f"the endpoint has no scheme, so it uses plain HTTP, and ignores the TLS options: write https://{endpoint.authority}"
+
     def __post_init__(self) -> None:
         names = ("dial_timeout_s", "keepalive_interval_s", "keepalive_timeout_s", "send_bytes_max", "receive_bytes_max")
         for name in names:
@@ -326,6 +332,8 @@ class Channel:
             if self._closed:
                 dialling.reason = _CLOSED
             if dialling.link is None and not self.connected:
+                if advice := self.settings.scheme_advice(self.endpoint):
+                    dialling.reason += f"; {advice}"
                 self._link = None
                 self._dial_error = NotSent(self.endpoint.url, dialling.reason)
             self._dialling = None

@@ -17,6 +17,7 @@ from trimaran_client.backend import CallOptions
 from trimaran_client.client import Client
 from trimaran_client.closed import ClientClosed
 from trimaran_client.durations import seconds
+from trimaran_client.log_relay import LOG
 from trimaran_client.loop_clock import keep_loop_running
 from trimaran_client.opening import Opening
 from trimaran_client.remote.backend import RemoteBackend
@@ -74,6 +75,7 @@ class RemoteClient(Client):
     def set_endpoints(self, endpoints: str | Iterable[str]) -> None:
         """Use these endpoints from now on. Running calls finish; watches and leases move. Raises ValueError."""
         parsed = parse_endpoints(endpoints)
+        _warn_of_missing_schemes(parsed, self._caller.balancer.settings)
         if self._reopening and self._reopening.owner.is_ancestor:
             self._reopening.endpoints = {endpoint.url: endpoint for endpoint in parsed}
         else:
@@ -90,6 +92,12 @@ class RemoteClient(Client):
         if urls:
             self.set_endpoints(urls)
         return tuple(urls)
+
+
+def _warn_of_missing_schemes(endpoints: Iterable[ServerEndpoint], settings: ChannelSettings) -> None:
+    """Only a warning, because released programs may rely on plain HTTP there."""
+    for advice in filter(None, map(settings.scheme_advice, endpoints)):
+        LOG.warning("passwords and data are not encrypted: %s", advice)
 
 
 def parse_endpoints(endpoints: str | Iterable[str]) -> list[ServerEndpoint]:
@@ -197,6 +205,7 @@ class connect(Opening[RemoteClient]):  # noqa: N801  # used as a function: `asyn
             receive_bytes_max=receive_bytes_max,
             gzip=gzip,
         )
+        _warn_of_missing_schemes(self._endpoints, self._settings)
         self._credentials = (user, password, token)
         self._options = CallOptions(timeout_s, require_leader)
         self._metadata = tuple(metadata)

@@ -6,6 +6,7 @@ output itself, and unread data stays in the operating system.
 
 from __future__ import annotations
 
+import os
 import socket
 import ssl
 from collections.abc import Sequence
@@ -17,7 +18,7 @@ import anyio
 
 from trimaran.platforms import AF_UNIX
 from trimaran_client.file_locks import is_locked
-from trimaran_client.remote.endpoint import ServerEndpoint, is_directory, request_socket
+from trimaran_client.remote.endpoint import CREATE_ADVICE, ServerEndpoint, is_directory, request_socket
 from trimaran_client.remote.failures import DialFailed, describe_error
 from trimaran_client.system import SYSTEM
 from trimaran_client.tasks import Tasks
@@ -56,6 +57,10 @@ async def dial(
     return sock, tls
 
 
+def _has_store(endpoint: ServerEndpoint) -> bool:
+    return os.path.exists(os.path.join(endpoint.url, "format"))
+
+
 async def _connect_to_directory(endpoint: ServerEndpoint) -> socket.socket:
     try:
         for checks_left in reversed(range(_SOCKET_CHECKS)):
@@ -70,7 +75,8 @@ async def _connect_to_directory(endpoint: ServerEndpoint) -> socket.socket:
         raise DialFailed("not a directory: for a configuration file, use its data-dir") from error
     except OSError as error:
         raise DialFailed(f"cannot reach or request its socket: {describe_error(error)}") from error
-    raise DialFailed("no process has this directory open with open_store or `trimaran serve`")
+    advice = "" if _has_store(endpoint) else f", and it has no store: {CREATE_ADVICE}"
+    raise DialFailed(f"no process has this directory open with open_store or `trimaran serve`{advice}")
 
 
 async def _handshake(sock: socket.socket, tls: TlsPipe) -> None:

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import os
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Final
 from urllib.parse import urlsplit
@@ -23,6 +23,11 @@ PORT_DEFAULT: Final = 2379
 DIRECTORY_SOCKET: Final = "trimaran.run/socket"
 #: `trimaran serve` listens there only once a client has created this file: some tools cannot copy a directory with a socket.
 SOCKET_REQUEST: Final = "trimaran.run/wanted"
+#: For a directory without a store. No command creates one, so that a typing error cannot.
+CREATE_ADVICE: Final = (
+    "check the path, or create a store with "
+    "`python -c 'import trimaran; trimaran.open_store_blocking(\"DIRECTORY\").close()'`"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,6 +43,8 @@ class ServerEndpoint:
     port: int
     path: str
     authority: str
+    #: It was given as `host:port`, which means http.
+    lacks_scheme: bool = field(default=False, compare=False)
 
     @property
     def place(self) -> str | tuple[str, int]:
@@ -74,7 +81,7 @@ def parse_endpoint(text: str) -> ServerEndpoint:
     if colon and scheme in ("unix", "unixs"):
         return _unix(text, scheme, rest)
     if "://" not in text:
-        return _network(text, "http", f"http://{text}")
+        return replace(_network(text, "http", f"http://{text}"), lacks_scheme=True)
     scheme = text.partition("://")[0].lower()
     if scheme not in ("http", "https"):
         raise ValueError(f"endpoint {text!r} has the unsupported scheme {scheme!r}; use http, https, unix or unixs")

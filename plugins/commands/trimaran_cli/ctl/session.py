@@ -19,7 +19,7 @@ from trimaran.api.errors import ApiError
 from trimaran.failures import failures_of
 from trimaran_cli.ctl.denials import profile_step
 from trimaran_cli.ctl.exits import EXIT_BAD_ARGS, EXIT_BAD_CONNECTION, EXIT_ERROR, Failed
-from trimaran_cli.ctl.flags import Settings
+from trimaran_cli.ctl.flags import Settings, current_endpoints
 from trimaran_client.batching import is_too_large
 from trimaran_client.client import Client
 from trimaran_client.remote.backend import RemoteBackend
@@ -147,6 +147,8 @@ def text_of(error: ApiError) -> str:
 def next_step(error: ApiError) -> str:
     if is_too_large(error):  # a mirror's note names the key
         return "; ".join(getattr(error, "__notes__", ()))
+    if isinstance(error, NotSent) and (endpoints := current_endpoints()) and all(map(is_directory, endpoints)):
+        return ""  # the error has the reason, and a directory needs neither a server nor TLS
     return profile_step(error) or next((step for kind, step in _NEXT if isinstance(error, kind)), "")
 
 

@@ -118,6 +118,20 @@ def test_programs_take_claims_on_spare_leases(monkeypatch, role, what, asyncio):
     assert any(run(seed, settings).violation is None and what in seen for seed in seeds)
 
 
+@pytest.mark.long
+@pytest.mark.source
+@pytest.mark.parametrize("role", ["lock", "work queue"])
+def test_reference_to_a_task_is_found_by_a_dropped_generator(role):
+    def can_show(plan):
+        return has(plan, role) and not has(plan, *{"lock", "work queue"} - {role}) and habits_of(plan).drops_generators
+
+    settings = replace(SETTINGS, members=1, asyncio=True)
+    with mutated(Mutation("a task is kept alive", "trimaran_client.tasks:task_identity", "weakref.ref(", "(")):
+        failed = first_failure(settings, can_show, 20)
+    assert str(failed.violation).startswith("dropped generator")
+    assert run(failed.plan.seed, settings).violation is None
+
+
 #: By name: the plans that can show the fault, and its violation.
 FAULTS = {}
 

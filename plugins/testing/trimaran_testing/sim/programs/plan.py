@@ -71,6 +71,7 @@ class Habits:
     awaits_in_finally: bool = False
     revokes_leases: bool = False
     keeps_queues_short: bool = False
+    drops_generators: bool = False
 
 
 def habits_of(plan: RunPlan) -> Habits:

@@ -17,6 +17,7 @@ from trimaran_client.recipes.rwmutex import RWMutex
 from trimaran_testing.sim.programs.program import Program
 from trimaran_testing.sim.programs.tasks import within
 from trimaran_testing.sim.programs.truth import Truth, is_slice, value_of
+from trimaran_testing.sim.programs.workloads import generators
 from trimaran_testing.sim.programs.workloads.bodies import until_lost
 from trimaran_testing.sim.programs.workloads.holders import ALL, Holder, holding, work
 from trimaran_testing.sim.programs.workloads.sessions import RELEASE_S, Sessions, Use, leave
@@ -118,6 +119,9 @@ async def _use(program: Program, kind: str, recipes: Sequence[Recipe]) -> None:
     returns = not program.is_patient and random.random() < 0.5
     async with Sessions(program) as sessions:
         while await program.continues():
+            if kind == "lock" and generators.may_drop(program):
+                lock = program.client.lock(program.name("generator"), ttl_s=_TTL_S, timeout_s=generators.TIMEOUT_S)
+                await generators.drop_generator(program, lock)
             recipe, name = random.choice(recipes), program.name(kind)
             timeout_s = 7.0 if program.is_patient else random.choice((0, 0.3, 2.0, 7.0))
             is_own = recipe not in (_tried_lock, _rw_lock) and not program.is_patient and random.random() < 0.4

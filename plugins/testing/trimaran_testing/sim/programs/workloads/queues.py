@@ -18,6 +18,7 @@ from trimaran_testing.sim.programs.plan import has_wrong_clock
 from trimaran_testing.sim.programs.program import Program
 from trimaran_testing.sim.programs.tasks import TaskGroup, open_task_group
 from trimaran_testing.sim.programs.truth import Truth, value_of, values_of
+from trimaran_testing.sim.programs.workloads import generators
 from trimaran_testing.sim.programs.workloads.bodies import until_lost
 from trimaran_testing.sim.programs.workloads.holders import Holder, holding, work
 from trimaran_testing.sim.programs.workloads.sessions import RELEASE_S
@@ -167,6 +168,8 @@ async def use_work_queue(program: Program) -> None:
         program.client, _JOBS, ttl_s=3, retry_delay_s=0.5, retry_delay_max_s=1, attempts_max=_ATTEMPTS_MAX
     )
     while await program.continues():
+        if generators.may_drop(program):
+            await generators.drop_generator(program, queue.take(timeout_s=generators.TIMEOUT_S))
         drawn, value = random.random(), program.value()
         if drawn < 0.1:
             consumer = queue.consume(partial(_consume, program, jobs))

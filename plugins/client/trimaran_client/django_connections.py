@@ -1,0 +1,23 @@
+"""Closes Django's database connections in the threads in which the client runs a program's code.
+
+Django closes a thread's connections only around a request. In any other thread, one would stay open after the thread has
+ended, or stay broken after the database has restarted. Source: django/db/__init__.py (behaviour).
+"""
+
+from __future__ import annotations
+
+import sys
+
+
+def uses_django() -> bool:
+    """Whether the program has configured Django, and imported its database layer. This imports nothing."""
+    settings = getattr(sys.modules.get("django.conf"), "settings", None)
+    return hasattr(sys.modules.get("django.db"), "reset_queries") and getattr(settings, "configured", False)
+
+
+def close_django_connections() -> None:
+    """Close all of this thread's connections, or return them to their pool. Raises the database's errors."""
+    if uses_django():
+        db = sys.modules["django.db"]
+        db.reset_queries()  # with DEBUG, each connection keeps them
+        db.connections.close_all()

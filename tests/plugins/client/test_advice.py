@@ -1,0 +1,68 @@
+"""Common first mistakes get an error or a warning that says what to do."""
+
+import re
+import ssl
+
+import pytest
+from click.testing import CliRunner
+
+import trimaran
+from tests.plugins.commands.composed import shell
+from tests.servers import free_port
+from trimaran import errors
+from trimaran_cli import main
+
+
+@pytest.mark.parametrize(
+    ("scheme", "options", "is_warned"),
+    [
+        ("", {"ca_file": "ca.pem"}, True),
+        ("", {"verify": False}, True),
+        ("", {"tls": ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)}, True),
+        ("http://", {"ca_file": "ca.pem"}, False),
+        ("", {}, False),
+    ],
+)
+def test_tls_options_without_a_scheme(caplog, scheme, options, is_warned):
+    with trimaran.open_node_blocking(storage="memory", listen_client_urls="http://127.0.0.1:0") as node:
+        live, dead = node.client_urls[0].removeprefix("http://"), f"127.0.0.1:{free_port()}"
+        with trimaran.connect_blocking(scheme + live, **options) as client:
+            client.put("k", b"still plain HTTP")
+            client.set_endpoints(scheme + dead)
+            with pytest.raises(errors.ApiError) as failed:
+                client.using(timeout_s=1).get("k")
+    advised = re.findall(r"has no scheme.* write https://(\S+)", caplog.text)
+    assert (advised, f"write https://{dead}" in str(failed.value)) == ([live, dead] if is_warned else [], is_warned)
+
+
+@pytest.mark.long
+def test_directory_without_a_store_says_how_to_create_one(tmp_path):
+    command = ["--endpoints", str(tmp_path / "data"), "--dial-timeout", "0.2s", "get", "k"]
+    said = CliRunner().invoke(main, command).stderr
+    assert "TLS" not in said
+    client = trimaran.connect_blocking(str(tmp_path / "data"), dial_timeout_s=0.2)
+    with client, pytest.raises(errors.ApiError, match="create a store with"):
+        client.get("k")
+    shell(tmp_path, re.search("create a store with `(.*?)`", said)[1].replace("DIRECTORY", "data"))
+    shell(tmp_path, "trimaran --endpoints ./data put k v")
+
+
+def test_loop_over_a_watch_says_to_use_with():
+    with trimaran.open_node_blocking(storage="memory") as node:
+        with pytest.raises(TypeError, match="use `with "):
+            iter(node.watch("k"))
+        with pytest.raises(TypeError, match="use `async with "):
+            iter(node.inner.watch("k"))
+
+
+def test_max_keys_keeps_a_full_queue_drainable():
+    limits = {"admission.limits": {"prefixes": {"orders/jobs/": {"max_keys": 2}}}}
+    with trimaran.open_node_blocking(storage="memory", admission="limits", plugin_options=limits) as node:
+        orders = node.work_queue("orders")
+        orders.enqueue(b"1"), orders.enqueue(b"2")
+        with pytest.raises(errors.NoSpace):
+            orders.enqueue(b"3")
+        for _ in range(2):
+            with orders.take(timeout_s=60):
+                pass
+        assert orders.count() == 0
