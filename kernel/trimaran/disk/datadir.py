@@ -413,7 +413,7 @@ def _lock(path: Path) -> int:
         who = f"process {holder}" if holder else "another process"
         raise StorageLockedError(
             f"{path} is in use by {who}: stop it first, with any processes that share it, or choose another data "
-            f"directory. If you have just stopped them, retry in 20 s. {_WORKERS_ADVICE}"
+            f"directory. If they are still stopping, retry in 20 s. {_WORKERS_ADVICE}"
         ) from error
     return fd
 

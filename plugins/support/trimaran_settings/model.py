@@ -290,7 +290,7 @@ class NodeSettings(_PythonOnly, total=False):
         Help(
             "Clear the NOSPACE alarm automatically once less than 90 % of the quota is in use.",
             None,
-            shown="false, but true for an embedded store",
+            shown="false, but true for an embedded store, or with --auto-compact-when-full",
         ),
     ]
     watch_progress_notify_interval: Annotated[Duration, Help("Interval of progress notifications for idle watches.")]

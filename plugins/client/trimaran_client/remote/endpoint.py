@@ -83,6 +83,10 @@ def parse_endpoint(text: str) -> ServerEndpoint:
     if "://" not in text:
         return replace(_network(text, "http", f"http://{text}"), lacks_scheme=True)
     scheme = text.partition("://")[0].lower()
+    if scheme == "profile":
+        raise ValueError(
+            f"{text!r} is a location for open_store, not an endpoint; in a shell, run `. FOLDER/env` instead"
+        )
     if scheme not in ("http", "https"):
         raise ValueError(f"endpoint {text!r} has the unsupported scheme {scheme!r}; use http, https, unix or unixs")
     return _network(text, scheme, text)

@@ -32,6 +32,8 @@ class DefaultTimeout(float):
 
 OPEN_TIMEOUT_S: Final = DefaultTimeout(30.0)
 _POSTGRESQL: Final = re.compile(r"postgres(ql)?(\+\w+)?://", re.IGNORECASE)
+#: What remains of a scheme in `BASE_DIR / "profile://shop"`.
+_SCHEMES: Final = frozenset(("profile:", "http:", "https:"))
 _CONFIG_SUFFIXES: Final = (".toml", ".yaml", ".yml")
 
 
@@ -109,6 +111,10 @@ def _check_directory(keywords: Mapping[str, Any]) -> None:
         raise trimaran.ConfigError(f"invalid directory for the store: {mistake}")
     if ":" in text.partition("/")[0]:
         raise trimaran.ConfigError("invalid directory for the store: begin a URL with http://, or a path with ./")
+    if not _SCHEMES.isdisjoint(Path(text).parts) and not os.path.exists(text):
+        raise trimaran.ConfigError(
+            "invalid directory for the store: it has a URL after a directory; pass the URL alone, as a str"
+        )
     file = Path(text, "member.toml")
     if "config_file" not in keywords and os.path.exists(file) and not is_used(file.parent):
         raise trimaran.ConfigError(f"{text} has a member's configuration, but no data: open {file} instead")

@@ -40,6 +40,8 @@ def read_profile(location: str) -> Profile:
         raise trimaran.ConfigError(f"invalid folder after {SCHEME}: {mistake}")
     # Links are kept, because a mounted secret is renewed by replacing them.
     file = Path(expand_home(text), FILE).absolute()
+    if file.parent.name == FILE and os.path.isfile(file.parent):
+        raise trimaran.ConfigError(f"{SCHEME} takes a profile's folder: remove /{FILE} from its end")
     try:
         values = {name: _value(file, name, rest) for name, rest in _assignments(file).items()}
     except (OSError, UnicodeError) as error:

@@ -11,7 +11,7 @@ from trimaran.failures import StartupError
 from trimaran.platforms import IS_WINDOWS
 from trimaran_cli.ctl.flags import Settings
 from trimaran_diagnostics.checkup.facts import Facts
-from trimaran_diagnostics.checkup.rules import Finding, Severity
+from trimaran_diagnostics.checkup.rules import Finding, Severity, unlisted_endpoints
 from trimaran_support.locations import expand_home
 
 DIRECTORY: Final = "directory"
@@ -33,6 +33,8 @@ def check_directory(settings: Settings, facts: Facts) -> tuple[list[Finding], li
         return [], []  # a copy of the profile
     if not any(each.last.has_leader for each in facts.members):
         return [], ["whether the cluster matches its directory (there is no leader)"]
+    if unlisted_endpoints(facts):  # the advice would be to remove the members of the other side
+        return [], ["whether the cluster matches its directory (the endpoints do not list each other)"]
     try:
         deployment = Deployment(directory)
         found, unchecked, _ = compare(deployment, list(facts.cluster_ids))

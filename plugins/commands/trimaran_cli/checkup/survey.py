@@ -85,7 +85,7 @@ class Survey:
         first = await self._listings(given)
         await _gather([partial(trio.sleep, INTERVAL_S), partial(self._list_alarms, entry)])
         await self._read_again(entry.url)
-        listings = _in_both(first, await self._listings(given))
+        listings = _in_either(first, await self._listings(given))
         return replace(self._summary(given, self._own_certificates(cert_file)), listings=listings)
 
     async def _visit(self, url: str) -> Visit:
@@ -317,7 +317,10 @@ class Survey:
         if self._not_described:
             yield "most settings, listen addresses, CA certificates", self._not_described
         for each in visited if not self._not_described else ():
-            yield f"the clock and most settings of {_label(each)}", "; ".join(dict.fromkeys(each.errors))
+            yield (
+                f"the clock and most settings of {_label(each)}",
+                "; ".join(dict.fromkeys(each.errors)) or "it is not listed",
+            )
         for each in visited:
             if each.visit is not None and each.visit.metrics_error:
                 yield f"syncs, elections, history and clock of {_label(each)}", f"/metrics: {each.visit.metrics_error}"
@@ -351,7 +354,7 @@ def _merged(gaps: Iterable[tuple[str, str]]) -> list[str]:
     return [f"{', '.join(what)} ({reason})" for reason, what in by_reason.items()]
 
 
-def _in_both(first: Mapping[str, Listing], second: Mapping[str, Listing]) -> dict[str, Listing]:
+def _in_either(first: Mapping[str, Listing], second: Mapping[str, Listing]) -> dict[str, Listing]:
     """Merge two readings, so that a change of the members between them is no finding. A load balancer's URL is left out."""
     return {
         url: each._replace(listed=each.listed | second[url].listed)

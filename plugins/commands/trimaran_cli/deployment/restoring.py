@@ -159,7 +159,7 @@ def _plan_without_lost(changes: Changes, deployment: Deployment, members: Sequen
 def _require_stopped(members: Sequence[MemberFolder]) -> None:
     if running := [each.name for each in members if each.is_running]:
         raise click.ClickException(
-            f"stop all members first; these are running: {', '.join(running)}. If you have just stopped them, retry in 20 s"
+            f"stop all members first; these are running: {', '.join(running)}. If they are still stopping, retry in 20 s"
         )
 
 

@@ -191,7 +191,7 @@ async def _first_state(
 ) -> tuple[Machine, Progress, str]:
     """The state to start with, its position in the log, and the event to log. `worker` calls the log."""
     stores, log = resources.stores, resources.host.log
-    # A server is started on purpose. A program's member may start with any worker, before its data has been restored.
+    # An operator starts a server explicitly. A program's member may start with any worker, before its data has been restored.
     on_created = partial(_warn_of_empty_start, log) if resources.config.is_embedded else None
     job = partial(first_load, shared, stores.wrappers, resources.config.state_cache_dir, on_created)
     # A wrapper must see the snapshot and all later entries: that is how `encrypted` learns which keys the log needs.

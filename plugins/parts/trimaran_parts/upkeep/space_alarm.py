@@ -35,7 +35,8 @@ def is_automatic(member: Member) -> bool:
     """
     config = member.config
     is_kept = config.keeps_alarm or member.proposals.is_alarm_manual
-    return config.auto_disarm_nospace or ((config.is_embedded or compacts_when_full(config)) and not is_kept)
+    makes_space = config.is_embedded or (compacts_when_full(config) and member.order.consensus is not None)
+    return config.auto_disarm_nospace or (makes_space and not is_kept)
 
 
 def _watch(member: Member) -> Steps:

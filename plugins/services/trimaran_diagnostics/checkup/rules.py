@@ -195,13 +195,10 @@ def _endpoints(facts: Facts) -> Iterator[Finding]:
             "the data"
         )
         yield Finding(Severity.CRITICAL, "the endpoints belong to different clusters", evidence, step)
-    if unlisted := [
-        f"{url} does not list member {other.member_id:x} at {other_url}"
-        for (url, one), (other_url, other) in permutations(facts.listings.items(), 2)
-        if one.cluster_id == other.cluster_id and other.member_id not in one.listed
-    ]:
+    if unlisted := unlisted_endpoints(facts):
         step = (
-            "stop the clients, and compare the data with `trimaran endpoint status -w table`; keep one side, and for each "
+            "unless one is only cut off or behind, stop the clients, and compare the data with "
+            "`trimaran endpoint status -w table`; keep one side, and for each "
             f"member of the other, save a snapshot, stop it, and run {REPLACE}"
         )
         summary = "the endpoints have one cluster ID, but belong to separate clusters"
@@ -209,6 +206,15 @@ def _endpoints(facts: Facts) -> Iterator[Finding]:
     for url, error in facts.dead_endpoints.items():
         step = f"correct --endpoints, or start its member with {START}"
         yield Finding(Severity.WARNING, f"endpoint {url} does not respond", error, step)
+
+
+def unlisted_endpoints(facts: Facts) -> list[str]:
+    """Describe each pair of endpoints with one cluster ID in which the first does not list the second."""
+    return [
+        f"{url} does not list member {other.member_id:x} at {other_url}"
+        for (url, one), (other_url, other) in permutations(facts.listings.items(), 2)
+        if one.cluster_id == other.cluster_id and other.member_id not in one.listed
+    ]
 
 
 def _behind(facts: Facts) -> Iterator[Finding]:

@@ -15,7 +15,7 @@ from tests.build import REPOSITORY
 from trimaran.metrics.family import counter
 from trimaran.runtime.base.config import NodeConfig
 from trimaran_cli import main
-from trimaran_cli.checkup import report
+from trimaran_cli.checkup import report, survey
 from trimaran_diagnostics import description
 from trimaran_diagnostics.checkup import readings
 from trimaran_diagnostics.checkup.facts import (
@@ -145,6 +145,12 @@ def test_check_reports_only_beyond_its_threshold(facts: Facts, check: str | None
 def test_stalled_members_are_named_unless_all_are_stalled(make, summary) -> None:
     ((_, finding),) = examine(make(are_writes_stalled=True))
     assert (finding.summary, finding.evidence) == (summary, "trimaran_writes_stalled is 1 on m3")
+
+
+def test_member_that_joins_between_the_readings_is_no_split() -> None:
+    first, second = listing({1}, {1, 2}).listings, listing({1, 2}, {1, 2}).listings
+    assert examine(replace(cluster(), listings=survey._in_either(first, second))) == []
+    assert examine(replace(cluster(), listings=survey._in_either(first, first))) != []
 
 
 def test_backup_is_not_running_if_only_a_follower_has_it() -> None:

@@ -17,8 +17,11 @@ from tests.servers import free_port
 from trimaran import errors, open_store_blocking
 from trimaran_cli import main
 from trimaran_client.file_locks import is_locked
+from trimaran_host.shared.decision import Role, Step
+from trimaran_host.shared.participant import Participant
 from trimaran_host.shared.plan import DefaultTimeout
 from trimaran_host.shared.run_directory import RunDirectory
+from trimaran_host.shared.terms import Terms
 
 pytestmark = [pytest.mark.long, pytest.mark.cluster]
 
@@ -107,3 +110,15 @@ def test_other_retention_of_any_voter_is_never_cut_short(retention, is_down):
         with pytest.raises(errors.NoSpace):
             fill(stores)
         assert stores[0].get("k", revision=2).value == b"first"
+
+
+def test_member_lock_is_held_only_while_there_are_clients():
+    """A program of 0.7 joins a member that holds it, even one that is about to exit."""
+    run = RunDirectory(A.absolute())
+    run.create()
+    with run.try_lock(run.host_lock) as lock:
+        host = Participant(run, Terms(trimaran.__version__, {}), lock.fileno())
+        host.is_member = lambda: True
+        with run.add_client(host.terms.digest):
+            assert (host.turn(Role.HOST), is_locked(run.member_lock)) == (Step.WAIT, True)
+        assert (host.turn(Role.HOST), is_locked(run.member_lock)) == (Step.EXIT, False)

@@ -68,6 +68,8 @@ def test_mistake_in_a_profile_is_named(env, line, message):
     [
         ("profile://empty mount", {}, "cannot read the client profile"),
         ("profile://", {}, "it is empty"),
+        ("profile://my shop/env", {}, "remove /env"),
+        (Path("app") / "profile://my shop", {}, "pass the URL alone"),
         ("my shop/env", {}, "pass profile://my shop"),
         ("profile://my shop", {"backup_url": "backup"}, "backup_url cannot apply to a remote cluster"),
         ("postgresql://shop:secret@db/shop", {}, "pass a file such as member.toml"),
@@ -93,7 +95,7 @@ def test_copied_profile_connects_as_its_user(tmp_path):
     shutil.move(tmp_path / "prod/users/shop", tmp_path / "secret")
     with started(tmp_path / "prod") as runner:
         read_until(runner)
-        with open_store_blocking(f"profile://{tmp_path}/secret") as store:
+        with open_store_blocking(f"profile://{tmp_path}/secret", client_options={"ca_file": None}) as store:
             assert store.increment("shop/orders") == 1
             with pytest.raises(errors.PermissionDenied):
                 store.put("other", b"")
