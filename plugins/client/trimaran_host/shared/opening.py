@@ -53,7 +53,7 @@ def open_store(
 
     Raises a StartupError, such as StoreConflictError, or TimeoutError.
     """
-    options = {"timeout_s": seconds(timeout_s), **(client_options or {})}
+    options: dict[str, Any] = {"timeout_s": seconds(timeout_s), **(client_options or {})}
     given = {name: value for name, value in settings.items() if value is not None}
     if isinstance(location, str) and (remote := _REMOTE.match(location)):
         if given:
