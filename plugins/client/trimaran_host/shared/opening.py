@@ -61,7 +61,8 @@ def open_store(
         if remote[0].lower() != profile.SCHEME:
             return connect(location, **options)
         endpoints, files = profile.read_profile(location)
-        return connect(endpoints, **options | {name: options.get(name) or path for name, path in files.items()})
+        options |= {name: options.get(name) or path for name, path in files.items()}
+        return connect(endpoints, **options)
     plan = make_plan(location, given)
     if plan.data_dir in HOSTED:
         raise trimaran.ConfigError(
