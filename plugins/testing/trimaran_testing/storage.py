@@ -322,8 +322,8 @@ class _StateCrashTests(_Crashes, StateStoreTests):
 class LogStoreContract(_LogCrashTests):
     """Subclass it with `open`, for a log without a state store. Paths are new directories.
 
-    `on_disk`, `kills` and `check_operations` are as in `StorageContract`. If `on_disk` is not set, the suite checks
-    whether data outlives the process that wrote it.
+    `on_disk`, `kills`, `check_operations` and `check_damage` are as in `StorageContract`. If `on_disk` is not set, the
+    suite checks whether data outlives the process that wrote it.
     """
 
     @abstractmethod
@@ -380,6 +380,8 @@ class StorageContract(_LogCrashTests, _StateCrashTests):
         on_disk: False for a plugin that is not persistent; then no processes are killed.
         kills: the number of processes that are killed while they write.
         check_operations: also test that a log and a state on a server each have their own lock there.
+        check_damage: also damage an entry in the middle of the log's files. Loading must then return everything, or
+            raise StorageCorruptError. Skipped for a log without files.
     """
 
     on_disk: ClassVar[bool | None] = True

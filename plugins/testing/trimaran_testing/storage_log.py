@@ -13,16 +13,20 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
 from typing import ClassVar
+from unittest import SkipTest
 
 from trimaran.hooks import storage as seam
-from trimaran.hooks.storage import LogContents, LogStore
+from trimaran.hooks.storage import LogContents, LogStore, StorageCorruptError
 from trimaran.order import Entry, EntryKind, HardState
+from trimaran_testing.damage import damage_copies, pieces_of, pieces_written
 from trimaran_testing.power import PowerCut
 from trimaran_testing.promises import equal, fail, promised
 from trimaran_testing.renamed import RenamedTests
 
 #: A member ID with its highest bit set, because IDs are unsigned 64-bit numbers.
 _MEMBER = 0x8E9E05C52164694D
+#: The damage test appends this many entries of this size, and damages the one in the middle.
+_DAMAGE_ENTRIES, _DAMAGE_ENTRY_BYTES = 21, 1000
 
 
 def _refused(call: Callable[[], object], what: str) -> None:
@@ -73,6 +77,8 @@ class LogStoreTests(RenamedTests, ABC):
 
     #: The number of seeds for the random test, each in its own directory.
     random_runs: ClassVar[int] = 12
+    #: Whether to damage an entry in the log's files. Off by default, so that suites of earlier releases still pass.
+    check_damage: ClassVar[bool] = False
 
     @abstractmethod
     def _open_log(self, path: Path) -> LogStore: ...
@@ -282,6 +288,50 @@ class LogStoreTests(RenamedTests, ABC):
         log.close()
         equal(contents.entries, entries, "entries after a power cut")
         equal(contents.hard_state, hard_state, "hard state after a power cut")
+
+    @promised(LogStore.load, "an invalid record before valid ones is corruption")
+    def test_damaged_entry_is_reported_or_recovered(self, tmp_path: Path) -> None:
+        live = tmp_path / "live"
+        self._expect_damage_noticed(live, *self._fill_for_damage(live))
+
+    @promised(LogStore.load, "an invalid record before valid ones is corruption")
+    def test_damaged_entry_is_reported_or_recovered_after_a_crash(self, tmp_path: Path) -> None:
+        """A library's recovery may stop at the first invalid record of its own journal, and drop the rest."""
+        crashed = tmp_path / "crashed"
+        self._expect_damage_noticed(crashed, *self._fill_for_damage(tmp_path / "live", crashed))
+
+    def _fill_for_damage(self, path: Path, crashed: Path | None = None) -> tuple[LogContents, list[bytes]]:
+        """Append entries separately, and copy the open log to `crashed`. Also returns what the middle append wrote."""
+        if not self.check_damage:
+            raise SkipTest("set check_damage = True to test a log with a damaged entry")
+        chance = random.Random(4)  # noqa: S311 -- replayable
+        entries = [entry(n, n, chance.randbytes(_DAMAGE_ENTRY_BYTES)) for n in range(1, _DAMAGE_ENTRIES + 1)]
+        path.mkdir()
+        with closing(self._loaded(path)[0]) as log:
+            for each in entries:
+                before = files_below(path) if each is entries[len(entries) // 2] else None
+                hard_state = HardState(each.term, _MEMBER, each.index - 1)
+                log.append([each], hard_state)
+                if before is not None:
+                    written = pieces_written(before, files_below(path))
+            if crashed:
+                shutil.copytree(path, crashed)
+        return LogContents(hard_state, 0, 0, entries), written
+
+    def _expect_damage_noticed(self, path: Path, expected: LogContents, written: Sequence[bytes]) -> None:
+        middle = expected.entries[len(expected.entries) // 2]
+        files = damage_copies(path, pieces_of(middle.data)) or damage_copies(path, written)
+        if not files:
+            raise SkipTest("the log's entries were not found in files of the data directory")
+        try:
+            with closing(self._open_log(path)) as log:
+                contents = log.load()
+        except StorageCorruptError:
+            return
+        what = f"entry {middle.index} was damaged in {', '.join(files)}, and load raised no StorageCorruptError"
+        if lost := [each.index for each in expected.entries if each not in contents.entries]:
+            fail(f"{what}, but lost or changed {len(lost)} of {len(expected.entries)} entries: {lost}")
+        equal(contents, expected, f"{what}, but returned")
 
     @promised(seam, "A store is opened on one thread and used on others.")
     def test_a_log_can_be_used_on_any_thread(self, tmp_path: Path) -> None:
