@@ -13,7 +13,7 @@ import os
 import re
 import socket
 import stat
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, Final
 from urllib.parse import urlsplit
@@ -21,6 +21,7 @@ from urllib.parse import urlsplit
 import trio
 
 from trimaran.disk.forks import close_listener, release_in_children
+from trimaran.failures import failures_of
 from trimaran.failures import reason_of as reason_of
 from trimaran.hooks.log import Logger
 from trimaran.hooks.transport import UNIX as UNIX
@@ -83,10 +84,13 @@ def address_of(host: str, port: int) -> str:
 class SocketTransport:
     """A Transport over TCP or Unix sockets. You supply the two functions that turn a connection into a link.
 
-    `dialed` and `accepted` may raise LinkError, OSError and trio's stream errors. This class limits their time.
+    Any exception in `dialed` or `accepted` ends only that connection: `dial` raises LinkError, and `serve` logs a
+    refusal. A LinkError keeps its text, also inside an exception group. This class limits their time, and closes the
+    socket after a failure, which wakes any task that waits for it.
 
     `before_host` is inserted between scheme and host in `urls`, such as "KEY@". The relative path of a Unix socket
-    starts at `directory`, by default the working directory. `task` runs for as long as `serve` does.
+    starts at `directory`, by default the working directory. `task` runs for as long as `serve` does, and an
+    exception in it ends `serve`.
     """
 
     def __init__(
@@ -192,16 +196,15 @@ class SocketTransport:
         scope: trio.CancelScope,
         handle: Callable[[Link], Awaitable[None]],
     ) -> None:
-        with accepted:
+        with contextlib.closing(accepted):  # unlike `with accepted`, this wakes the tasks that wait for the socket
             link = None
             try:
-                link = await self._shake_hands(accepted, remote, scope)
+                with self._handshake_errors(remote):
+                    link = await self._shake_hands(accepted, remote, scope)
             except HttpRequestServed as error:
                 self._options.log.debug("peer_visitor", remote=remote, reason=str(error))
             except LinkError as error:
                 self._refusals.add(remote, str(error))
-            except (OSError, trio.BrokenResourceError, trio.ClosedResourceError) as error:
-                self._refusals.add(remote, f"{remote}: the handshake failed: {reason_of(error)}")
             finally:
                 self._half_open.pop(scope, None)
             if link is not None:
@@ -215,6 +218,24 @@ class SocketTransport:
         if trio.current_time() < scope.deadline:
             raise LinkError(f"{remote} was disconnected: {HALF_OPEN_MAX} newer connections were in their handshake")
         raise LinkError(f"{remote} did not finish its handshake within {self._options.handshake_s:g} s")
+
+    @contextlib.contextmanager
+    def _handshake_errors(self, remote: str) -> Iterator[None]:
+        """Raise LinkError for any exception: a library's parser may raise anything for the bytes of a stranger."""
+        try:
+            yield
+        except LinkError:
+            raise
+        except Exception as error:
+            link_error = _link_error(remote, error)
+            raise link_error from link_error.__cause__
+        except BaseExceptionGroup as group:
+            # A task of the handshake failed while it was cancelled. Only the cancellation may reach the caller's nursery.
+            errors, rest = group.split(Exception)
+            if errors is None or rest is None:
+                raise
+            self._options.log.debug("peer_gone", remote=remote, reason=str(_link_error(remote, errors)))
+            raise rest from None
 
     async def _handle(self, link: Link, handle: Callable[[Link], Awaitable[None]]) -> None:
         try:
@@ -236,8 +257,6 @@ class SocketTransport:
                 raise LinkError(f"{url} cannot be reached: {error}") from error
             except (OSError, ValueError) as error:
                 raise LinkError(f"{url} cannot be reached: {reason_of(error)}") from error
-            except (trio.BrokenResourceError, trio.ClosedResourceError) as error:
-                raise LinkError(f"{url}: the handshake failed: {reason_of(error)}") from error
         raise LinkError(f"{url} did not respond within {self._options.handshake_s:g} s")
 
     async def _connect(self, place: str | tuple[str, int], url: str, greeting: bytes) -> Link:
@@ -245,10 +264,27 @@ class SocketTransport:
         stream = trio.SocketStream(trio.socket.from_stdlib_socket(connected))
         try:
             _set_user_timeout(stream.socket)
-            return await self._dialed(stream, url, greeting)
+            with self._handshake_errors(url):
+                return await self._dialed(stream, url, greeting)
         except BaseException:
             stream.socket.close()
             raise
+
+
+def _link_error(remote: str, error: Exception) -> LinkError:
+    """The first LinkError in a group, or a new one. An unexpected error's type is named: its text may say little."""
+    failures = failures_of(error)
+    for failure in failures:
+        if isinstance(failure, LinkError):
+            return failure
+    first = failures[0]
+    if isinstance(first, OSError | trio.BrokenResourceError | trio.ClosedResourceError):
+        reason = reason_of(first)
+    else:
+        reason = f"{type(first).__name__}: {first}".removesuffix(": ")
+    link_error = LinkError(f"{remote}: the handshake failed: {reason}")
+    link_error.__cause__ = error
+    return link_error
 
 
 class _Refusals:
