@@ -4,13 +4,18 @@ import json
 import os
 import tomllib
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
+from cryptography import x509
 
-from tests.plugins.commands.composed import cli, files
+from tests.plugins.commands.composed import cli, files, serial_number
 from tests.plugins.support.settings import sources
 from tests.plugins.support.settings.sources import NONEMPTY, REMOTE, STAFF, TOKENS, documented, write
 from trimaran import open_node_blocking
+from trimaran_cli.deployment.differences import LiveState
+from trimaran_cli.deployment.existing import Deployment
+from trimaran_cli.deployment.members import _leaving, _remove
 from trimaran_settings.keywords import resolve
 
 MEMBER = Path("prod/hosts/m1")
@@ -47,6 +52,26 @@ def test_members_folder_has_its_plugins_and_only_a_reference_to_the_secret():
     config = resolve({"config_file": MEMBER.rename("elsewhere, too") / "member.toml"}).config
     assert (config.authorization, config.admission) == (("staff", "policy"), ("nonempty",))
     assert (config.auth_token, list(config.transports), config.listen_peer_urls[0][:6]) == ("badge", ["lan"], "lan://")
+
+
+@pytest.mark.parametrize("is_built_in", [True, False])
+def test_only_the_built_in_transport_is_promised_to_check_certificates(is_built_in, capsys):
+    init("--transport", "tls" if is_built_in else write("lan.py", documented("transport.md")))
+    text = (MEMBER / "member.toml").read_text()
+    assert ("cannot pose as a member" in text) == is_built_in
+    assert ("# The transport lan may use these certificates, or ignore them" in text) != is_built_in
+    deployment, serial = Deployment(Path("prod")), serial_number(MEMBER.with_name("m2") / "peer.crt")
+    _remove(deployment, Mock(compared=LiveState([], {})), _leaving(deployment, "m2"), dry_run=False)
+    assert [each.serial_number for each in x509.load_pem_x509_crl((MEMBER / "peer-ca.crl").read_bytes())] == [serial]
+    assert ("The transport lan may ignore certificates" in capsys.readouterr().out) != is_built_in
+
+
+def test_third_party_transport_keeps_its_peer_certificates():
+    init("--transport", write("lan.py", documented("transport.md")))
+    assert written()["peer-client-cert-auth"] is True
+    before = (MEMBER / "peer.crt").read_text()
+    cli("cluster", "renew", "prod")
+    assert (MEMBER / "peer.crt").read_text() != before
 
 
 def test_listed_policy_keeps_its_place():

@@ -57,8 +57,12 @@ admin = true
 embedded = true
 allow = [{ prefix = "", access = "readwrite" }]
 """
+_PEER_CA: Final = """
+# Members have their own CA, so that a client cannot pose as a member."""
+_PEER_CA_OPTIONAL: Final = """
+# The transport {} may use these certificates, or ignore them and the peer-* settings below.
+# Check in its documentation that it authenticates the members and encrypts their traffic."""
 _PEER_TLS: Final = f"""
-# Members have their own CA, so that a client cannot pose as a member.
 peer-client-cert-auth = true
 peer-trusted-ca-file = "{CONFIG_DIR}/peer-ca.crt"
 peer-crl-file = "{CONFIG_DIR}/peer-ca.crl"
@@ -156,12 +160,19 @@ def pair(stem: Path, credential: Credential) -> dict[Path, str]:
     return {Path(f"{stem}.key"): credential.key, Path(f"{stem}.crt"): credential.certificate}
 
 
+def _peer_tls(transport: TransportPlugin | None) -> str:
+    """Only the built-in transport is known to check the certificates."""
+    if transport is None or not uses_tls(transport):
+        return ""
+    return (_PEER_CA if transport.name == "tls" else _PEER_CA_OPTIONAL.format(transport.name)) + _PEER_TLS
+
+
 def _configuration(name: str, tables: Mapping[str, Any], token: str, chosen: Composition) -> str:
     plugins: dict[str, dict[str, Any]] = {}
     for table, options in chosen.plugin_options.items():
         kind, _, plugin = table.partition(".")
         plugins.setdefault(kind, {})[plugin] = options
-    peers = (_PEER_TLS if uses_tls(chosen.transport) else "") + (_JOINING.format(token) if chosen.transport else "")
+    peers = _peer_tls(chosen.transport) + (_JOINING.format(token) if chosen.transport else "")
     settings = dict(chosen.settings)
     authorization = tomlkit.item(settings.pop("authorization", "policy")).as_string()
     return f"""\

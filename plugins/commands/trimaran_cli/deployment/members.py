@@ -314,6 +314,10 @@ def _remove(deployment: Deployment, cluster: LiveCluster, member: MemberFolder, 
                 f"Warning: {name}'s peer.crt was not found, so it stays valid. If you have a copy, put it in "
                 f"{deployment.directory}, and repeat this."
             )
+        if transport and transport.name != "tls":
+            changes.notes.append(
+                f"The transport {transport.name} may ignore certificates: check that it keeps {name}'s machine out."
+            )
     elif transport and transport.name == NACL and all(map(_has_key_in_folder, others)):
         urls = [*member.config.initial_advertise_peer_urls, *(entry.peer_urls if entry else ())]
         _revoke_keys(changes, name, [*urls, *_earlier_urls(deployment, name)], others)
