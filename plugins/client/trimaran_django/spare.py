@@ -1,6 +1,6 @@
 """The empty store for the next test that uses one. It is opened before the test, whose mocks could break that.
 
-Invariant: whatever goes wrong here, a test that never uses the store neither fails nor hangs.
+Invariant: if opening fails or hangs, a test that never uses the store still passes.
 """
 
 from __future__ import annotations

@@ -37,13 +37,15 @@ def test_tls_options_without_a_scheme(caplog, scheme, options, is_warned):
 
 @pytest.mark.long
 def test_directory_without_a_store_says_how_to_create_one(tmp_path):
-    command = ["--endpoints", str(tmp_path / "data"), "--dial-timeout", "0.2s", "get", "k"]
-    said = CliRunner().invoke(main, command).stderr
-    assert "TLS" not in said
+    for command in (["doctor"], ["get", "k"]):
+        said = (
+            CliRunner().invoke(main, ["--endpoints", str(tmp_path / "data"), "--dial-timeout", "0.2s", *command]).stderr
+        )
+        assert ("create a store" in said, "TLS" in said) == (True, False)
     client = trimaran.connect_blocking(str(tmp_path / "data"), dial_timeout_s=0.2)
     with client, pytest.raises(errors.ApiError, match="create a store with"):
         client.get("k")
-    shell(tmp_path, re.search("create a store with `(.*?)`", said)[1].replace("DIRECTORY", "data"))
+    shell(tmp_path, re.search("create a store with `(.*?)`", said)[1])
     shell(tmp_path, "trimaran --endpoints ./data put k v")
 
 

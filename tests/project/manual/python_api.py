@@ -130,6 +130,8 @@ def _is_public(member: griffe.Object) -> bool:
         and {member.name, f"{member.parent.name}.{member.name}"} & _PLUMBING
     ):
         return False
+    if member.name in _PROTOCOLS and str(getattr(member, "returns", "")) == "NoReturn":  # it only gives advice
+        return False
     return member.name in {"__init__", *_PROTOCOLS} or not member.name.startswith(("_", "test_", "pytest_"))
 
 

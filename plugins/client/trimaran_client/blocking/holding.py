@@ -208,9 +208,6 @@ class GivingManager(BlockManager[B]):
         def __getattr__(self, name: str) -> object:
             raise AttributeError(f"this context manager has no attribute {name!r}: {self._hint}", name=name, obj=self)
 
-        def __iter__(self) -> NoReturn:
-            raise TypeError("this context manager is not iterable: use `with ... as value:` and iterate over `value`")
-
 
 class Entering(GivingManager[B]):
     """A context manager that can be entered once. Exiting may block, for example until a lock is released."""
@@ -236,6 +233,11 @@ class Entering(GivingManager[B]):
 
     def _adapt(self, value: Any) -> B:
         return self._adapter(self._portal, value)
+
+    if not TYPE_CHECKING:  # a type checker would accept the loop
+
+        def __iter__(self) -> NoReturn:
+            raise TypeError("this context manager is not iterable: use `with ... as value:` and iterate over `value`")
 
 
 class Losable(Protocol):

@@ -19,6 +19,8 @@ from trimaran_client.wall_clock import CLOCK_SKEW_S, DELAY_S_MAX
 #: Takes a time in UTC, and returns the first scheduled time after it, with a time zone or as a Unix time; or None.
 NextTime = Callable[[datetime], datetime | float | None]
 RESOLUTION_S: Final = 0.001
+#: Enough calls of a function with jitter to show about its whole range.
+_DRAWS: Final = 16
 
 
 class Schedule:
@@ -55,12 +57,21 @@ class Schedule:
         that time is nearer to the stored `next_at` than the following one, it stands for that run, and is made up.
         Deployed at noon, a move from 08:00 to 09:00 waits for tomorrow, and one from 15:00 to 09:00 runs now.
         """
-        if not (callable(self._every) and (missed := self._after(record.since)) <= now < record.next_at):
+        if not callable(self._every) or now >= record.next_at:
             return record
+        if (missed := self._after(record.since)) >= record.next_at or self._could_draw(record):
+            return record
+        if now < missed:  # a later start must not take an outage at that time for a deployment
+            return record._replace(next_at=missed)
         following = self._after(now)
         if record.last is not None and record.next_at - missed < abs(following - record.next_at):
             return record
         return Record(now, following, record.last)
+
+    def _could_draw(self, record: Record) -> bool:
+        """Whether the function has jitter that explains the record's later `next_at`. Then the schedule is unchanged."""
+        draws = [self._next_time(record.since) for _ in range(_DRAWS)]
+        return record.next_at <= max(draws) + (max(draws) - min(draws))
 
     def noted(self, record: Record, now: float) -> Record:
         """The record as it should be stored."""

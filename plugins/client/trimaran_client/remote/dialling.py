@@ -18,7 +18,7 @@ import anyio
 
 from trimaran.platforms import AF_UNIX
 from trimaran_client.file_locks import is_locked
-from trimaran_client.remote.endpoint import CREATE_ADVICE, ServerEndpoint, is_directory, request_socket
+from trimaran_client.remote.endpoint import ServerEndpoint, creation_advice, is_directory, request_socket
 from trimaran_client.remote.failures import DialFailed, describe_error
 from trimaran_client.system import SYSTEM
 from trimaran_client.tasks import Tasks
@@ -75,7 +75,7 @@ async def _connect_to_directory(endpoint: ServerEndpoint) -> socket.socket:
         raise DialFailed("not a directory: for a configuration file, use its data-dir") from error
     except OSError as error:
         raise DialFailed(f"cannot reach or request its socket: {describe_error(error)}") from error
-    advice = "" if _has_store(endpoint) else f", and it has no store: {CREATE_ADVICE}"
+    advice = "" if _has_store(endpoint) else f", and it has no store: {creation_advice(endpoint.url)}"
     raise DialFailed(f"no process has this directory open with open_store or `trimaran serve`{advice}")
 
 

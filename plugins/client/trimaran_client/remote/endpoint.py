@@ -9,6 +9,7 @@ certificate).
 from __future__ import annotations
 
 import os
+import shlex
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
@@ -23,11 +24,6 @@ PORT_DEFAULT: Final = 2379
 DIRECTORY_SOCKET: Final = "trimaran.run/socket"
 #: `trimaran serve` listens there only once a client has created this file: some tools cannot copy a directory with a socket.
 SOCKET_REQUEST: Final = "trimaran.run/wanted"
-#: For a directory without a store. No command creates one, so that a typing error cannot.
-CREATE_ADVICE: Final = (
-    "check the path, or create a store with "
-    "`python -c 'import trimaran; trimaran.open_store_blocking(\"DIRECTORY\").close()'`"
-)
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,6 +51,12 @@ def is_directory(text: str) -> bool:
     """A bare name is a host."""
     path = text.replace(os.sep, "/")
     return text in (".", "..") or path.startswith(("/", "./", "../", "~")) or os.path.isabs(text)
+
+
+def creation_advice(directory: str | Path) -> str:
+    """For a directory without a store. No command creates one, so that a typing error cannot."""
+    program = "import sys, trimaran; trimaran.open_store_blocking(sys.argv[1]).close()"
+    return f"check the path, or create a store with `{shlex.join(['python', '-c', program, str(directory)])}`"
 
 
 def request_socket(directory: str | Path) -> bool:

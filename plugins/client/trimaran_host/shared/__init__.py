@@ -9,8 +9,8 @@ run_directory.py     the files through which the host and its clients find each 
 participant.py       the loop that carries out the decisions
 notices.py           passes a host's warnings to its clients' logs
 settings.py          the settings, in a form that can be compared and sent
-plan.py              from the arguments of `open_store` to what a host needs
 profile.py           reads a client profile, which is a location too
+plan.py              from the arguments of `open_store` to what a host needs
 differences.py       warns about pending settings, and refuses unsafe ones
 restore_check.py     refuses an outdated store whose host lacks `backup_restore`
 launch.py            starts a host's process

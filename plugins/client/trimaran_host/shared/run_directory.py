@@ -41,7 +41,7 @@ from trimaran.failures import StartupError
 from trimaran.hooks.storage import StorageError, StorageLockedError
 from trimaran_client.file_locks import NO_FORK, LockFile, is_locked, local_lock_option
 from trimaran_client.log_relay import LOG
-from trimaran_client.remote.endpoint import CREATE_ADVICE, DIRECTORY_SOCKET, request_socket
+from trimaran_client.remote.endpoint import DIRECTORY_SOCKET, creation_advice, request_socket
 from trimaran_host.shared.decision import Facts, Store
 from trimaran_host.shared.earlier_releases import PROTOCOL
 from trimaran_host.shared.terms import StoreConflictError, Terms
@@ -188,7 +188,8 @@ class RunDirectory:
                 f"`trimaran serve` has stopped on {self.data_dir}: start it again. To continue without it and its "
                 f"settings, stop all processes that have the store open, and delete {self.terms}"
             )
-        return StartupError(f"no process has this directory open, and it contains no store's data: {CREATE_ADVICE}")
+        advice = creation_advice(self.data_dir)
+        return StartupError(f"no process has this directory open, and it contains no store's data: {advice}")
 
     def read_terms(self) -> Terms | None:
         try:

@@ -25,6 +25,7 @@ from trimaran_cli.checkup import probes
 from trimaran_cli.checkup.visits import Visit, Visitor, reason_of
 from trimaran_cli.ctl.exits import EXIT_BAD_CONNECTION, Failed
 from trimaran_cli.ctl.session import call
+from trimaran_client.remote.endpoint import is_directory
 from trimaran_diagnostics.checkup import readings
 from trimaran_diagnostics.checkup.facts import (
     ANY_KEY,
@@ -335,6 +336,7 @@ def _entry(given: Sequence[Visit]) -> Visit:
     if not responding:
         reasons = "; ".join(f"{each.url}: {each.status_error}" for each in given)
         step = "check --endpoints and the TLS flags, and read the logs: a starting member waits for a leader"
+        step = "" if all(is_directory(each.url) for each in given) else step
         raise Failed(escaped(f"no endpoint responds: {reasons}"), EXIT_BAD_CONNECTION, renew_or(step, reasons))
     return max(responding, key=lambda each: (not each.status_error, bool(each.reading and each.reading.has_leader)))
 

@@ -1,6 +1,7 @@
 """A deployment that changes a periodic job's schedule function."""
 
 from datetime import UTC, datetime, timedelta
+from random import Random
 
 import pytest
 
@@ -53,6 +54,31 @@ def test_next_run(record, new, deployed, due):
     adopted = schedule.adopted(record, at(deployed))
     assert schedule.due_at(adopted, at(deployed)) == pytest.approx(at(due), abs=1)
     assert adopted.last == record.last
+
+
+@pytest.mark.parametrize("has_run", [False, True])
+@pytest.mark.parametrize("is_relative", [False, True])
+def test_restarts_never_postpone_an_unchanged_schedule_with_jitter(is_relative, has_run):
+    def jittery(after):
+        return (after + timedelta(hours=1) if is_relative else every(24, 8)(after)) + timedelta(hours=random.random())
+
+    random = Random(1)
+    for _ in range(50):
+        first = Schedule(jittery)
+        record = first.started(first.first(at(-20)), at(-10), "", 1) if has_run else first.first(at(-10))
+        assert Schedule(jittery).adopted(record, record.next_at - 60) == record
+
+
+def test_changed_schedule_with_jitter_counts_from_the_deployment():
+    random = Random(1)
+    schedule = Schedule(lambda after: late(every(24, 9), 10 * random.random())(after))
+    assert schedule.adopted(after_a_run(every(24, 8), 8), at(12)).since == at(12)
+
+
+def test_time_that_is_missed_after_the_deployment_is_made_up():
+    deployed = Schedule(every(24, 9)).adopted(after_a_run(every(7 * 24, 8), 8), at(8.5))
+    restarted = Schedule(every(24, 9))
+    assert restarted.due_at(restarted.adopted(deployed, at(9.1)), at(9.1)) == at(9)
 
 
 def test_worker_compares_only_when_it_starts(monkeypatch):
