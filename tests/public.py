@@ -50,7 +50,11 @@ PUBLIC = {
 #: Documented by earlier releases. They keep working, but new code should use the paths above.
 FORMER = ["trimaran.member.call", "trimaran.runtime.node.NodeError"]
 #: Internal modules of public packages.
-INTERNAL = ["trimaran_support.pyinstaller", "trimaran_support.self_signed"]
+INTERNAL = [
+    "trimaran_support.pyinstaller",
+    "trimaran_support.self_signed",
+    *(f"trimaran_support.ordered.{name}" for name in ("folders", "rows", "state")),
+]
 #: Of these classes, only the members of an interface are public.
 INTERFACES = {"trimaran.raft.Raft": "trimaran.order.Consensus"}
 

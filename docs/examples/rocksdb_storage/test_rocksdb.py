@@ -6,6 +6,7 @@ from trimaran_testing import KernelContract, StorageContract, Stores, open_wrapp
 
 class TestStorage(StorageContract):
     start_method = "spawn"  # RocksDB has background threads
+    check_operations = True
 
     def open(self, path: Path) -> Stores:
         return open_wrapped(Wrapper(), path, "rocksdb")

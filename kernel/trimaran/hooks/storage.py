@@ -14,9 +14,10 @@ must see the result of some number of whole batches, never part of a batch.
 A store on a server keeps a second process out by a lock there, and raises `StorageLockedError` while another one has it.
 The kernel only locks the data directory.
 
-Nothing on disk may change before the directory is checked. Opening a store, `load`, the short reads and `close` leave
-every file and name unchanged, even after a crash: the directory may still be refused because of its other store. The
-first call that writes creates missing files and migrates old ones; at a start, this is `sync`.
+Opening. The directory may still be refused because of its other store. So a state creates no file until the first write
+or `sync`, although opening an existing one may run its library's recovery. A log and the built-in states promise more:
+Opening a store, `load`, the short reads and `close` leave every file and name unchanged, even after a crash. The first
+call that writes creates missing files and migrates old ones; at a start, this is `sync`.
 
 Errors. A method that cannot do its work raises `StorageError`. If a write raises it, the member stops, and calls only
 `close` afterwards (a failed fsync must not be retried, because the kernel has marked the pages as clean).

@@ -73,7 +73,8 @@ def data_directory(
     """Verify all data in DATA_DIR, whose member must not be running.
 
     Checks the log and the state, their checksums, the history of every key, leases and membership, and whether the log
-    can be applied to the state. Nothing is changed or repaired. The exit code is 1 if there is a problem.
+    can be applied to the state. Nothing is changed or repaired, although a third party's backend may run its own
+    recovery. The exit code is 1 if there is a problem.
     """
     require_posix("a store in a directory")
     try:

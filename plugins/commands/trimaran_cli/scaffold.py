@@ -35,7 +35,7 @@ class Scaffold:
 
 SCAFFOLDS: Final[Mapping[str, Scaffold]] = {
     "storage": Scaffold(
-        "log and state as journals of checksummed lines",
+        "a journal for the log, and SQLite for the state",
         "trimaran serve --storage $name",
         ("__init__.py", "journal.py", "log.py", "state.py"),
     ),

@@ -28,6 +28,8 @@ _STAYING: Final = ("format", LOCK, LOG_LINK)
 _OF_A_STORE: Final = re.compile(
     r"(log|state)(\.db|-\d+\.mdb).*|forced|schedule|repairs|repairing|damaged|trimaran\.(history|no-backup)"
 )
+#: The folder of a state from `ordered_storage`. The new store's has another random name.
+_ORDERED_FOLDER: Final = re.compile(r"(.+)-[0-9a-f]{32}")
 
 
 def _homes(data_dir: Path) -> list[Path]:
@@ -83,6 +85,8 @@ def finish_swap(data_dir: Path) -> Path | None:
 
 
 def _is_of_store(name: str, new: set[str]) -> bool:
+    if (stem := _ORDERED_FOLDER.fullmatch(name)) and f"{stem[1]}.current" in new:
+        return True
     is_replaced = name in new or name.startswith(tuple(f"{each}-" for each in new if "." in each))
     return name not in _STAYING and (is_replaced or bool(_OF_A_STORE.fullmatch(name)))
 

@@ -456,14 +456,14 @@ class StorageContract(_LogCrashTests, _StateCrashTests):
             stores.state.commit(_batch(number))
         stores.state.sync()
         stores.close()
-        for path in [each for each in sorted(tmp_path.rglob("*")) if each.is_file()]:
-            whole = path.read_bytes()
+        intact = {each: each.read_bytes() for each in sorted(tmp_path.rglob("*")) if each.is_file()}
+        for path, whole in intact.items():
             for left in (len(whole) // 2, 0):
                 path.write_bytes(whole[:left])
                 self._expect_no_crash(
                     tmp_path, f"{path.relative_to(tmp_path)} truncated to {left} bytes of {len(whole)}"
                 )
-            path.write_bytes(whole)
+                _put_back(tmp_path, intact)
         self._expect(tmp_path, [entry(n, data=bytes(3000)) for n in range(1, 40)], hard_state=HardState(1, 2, 38))
 
     def _expect_no_crash(self, path: Path, damage: str) -> None:
@@ -485,6 +485,16 @@ class StorageContract(_LogCrashTests, _StateCrashTests):
             emit(f"refused {str(error)[:200]!r}")
             return
         emit("read")
+
+
+def _put_back(directory: Path, files: dict[Path, bytes]) -> None:
+    """Leave exactly these files. Opening a state may have run its library's recovery, which changes others too."""
+    for added in {each for each in directory.rglob("*") if each.is_file()} - files.keys():
+        added.unlink()
+    for path, content in files.items():
+        if not path.exists() or path.read_bytes() != content:
+            path.parent.mkdir(parents=True, exist_ok=True)
+            path.write_bytes(content)
 
 
 def _try_to_read(read: Callable[[Path], object], path: Path, emit: Callable[[str], None]) -> None:

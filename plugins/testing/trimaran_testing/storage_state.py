@@ -79,6 +79,18 @@ def content_of(snapshot: StateSnapshot) -> _Content:
         snapshot.close()
 
 
+def read_and_close(store: StateStore) -> None:
+    """Use each of the short reads."""
+    store.get("meta", b"index")
+    list(store.scan("meta"))
+    store.revision(2, 0)
+    store.revisions((0, 0), 10)
+    index_records(store, (0, 0), 10)
+    read_revisions(store, [(2, 0)])
+    store.size()
+    store.close()
+
+
 class StateStoreTests(RenamedTests, ABC):
     """The tests. Subclass StateStoreContract or StorageContract (trimaran_testing.storage)."""
 
@@ -119,34 +131,23 @@ class StateStoreTests(RenamedTests, ABC):
             fail("the tombstone flag was not returned as True")
         store.close()
 
-    @promised(
-        seam,
-        "Opening a store, `load`, the short reads and `close` leave every file and name unchanged",
-    )
+    @promised(seam, "a state creates no file until the first write or `sync`")
     def test_reading_changes_nothing(self, tmp_path: Path) -> None:
-        """Checked when empty, after a clean stop and after a crash: the member may yet reject the directory."""
+        """An empty directory stays empty. An existing state keeps its content, after a clean stop and after a crash."""
         live, crashed = tmp_path / "live", tmp_path / "crashed"
         live.mkdir()
-        self._expect_state_unchanged(live)
-        store = self._open_state(live)
-        store.commit(batch_of([record(2), record(3)], {"meta": {b"index": b"3"}}))
-        shutil.copytree(live, crashed)
-        store.close()
-        self._expect_state_unchanged(live)
-        self._expect_state_unchanged(crashed)
-
-    def _expect_state_unchanged(self, path: Path) -> None:
-        before = files_below(path)
-        store = self._open_state(path)
-        store.get("meta", b"index")
-        list(store.scan("meta"))
-        store.revision(2, 0)
-        store.revisions((0, 0), 10)
-        index_records(store, (0, 0), 10)
-        read_revisions(store, [(2, 0)])
-        store.size()
-        store.close()
-        equal(files_below(path), before, "files after a state store was opened, read and closed")
+        before = files_below(live)
+        read_and_close(self._open_state(live))
+        equal(files_below(live), before, "files after a new state store was opened, read and closed")
+        with closing(self._open_state(live)) as store:
+            store.commit(batch_of([record(2), record(3)], {"meta": {b"index": b"3"}}))
+            shutil.copytree(live, crashed)
+        for path in (live, crashed):
+            with closing(self._open_state(path)) as store:
+                content = content_of(store.snapshot())
+            read_and_close(self._open_state(path))
+            with closing(self._open_state(path)) as store:
+                equal(content_of(store.snapshot()), content, "content after a state store was opened, read and closed")
 
     @promised(WriteBatch, "Of two changes to the same bucket key, the later one counts.")
     def test_last_change_of_a_key_wins(self, tmp_path: Path) -> None:

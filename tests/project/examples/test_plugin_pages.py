@@ -80,7 +80,7 @@ def enable_auth(client):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(("page", "name"), [("storage.md", "onefile"), ("transport.md", "lan"), ("auth.md", "apikeys")])
+@pytest.mark.parametrize(("page", "name"), [("storage.md", "simple"), ("transport.md", "lan"), ("auth.md", "apikeys")])
 def test_documented_plugin_passes_its_contract_and_serves_across_a_restart(page, name, tmp_path, monkeypatch):
     site = tmp_path / "site"
     install(page, [f"{name}.py", f"test_{name}.py"], site)

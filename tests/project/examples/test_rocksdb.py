@@ -1,15 +1,18 @@
 """docs/examples/rocksdb_storage installs, passes its own tests, and serves a real member."""
 
 import os
+import runpy
 import shutil
 import subprocess
 import sys
+from contextlib import closing
 
 import pytest
 
 from tests.build import REPOSITORY, python_path
 from tests.servers import running, trimaran
 from trimaran import connect_blocking, errors
+from trimaran_testing.storage import batch_of, content_of, options_for, record
 
 pytestmark = pytest.mark.long
 
@@ -56,6 +59,29 @@ def test_member_keeps_its_data_through_kills(example, tmp_path):
         with connect_blocking(server.address) as client:
             assert {kv.key: kv.value for kv in client.get_prefix("k/").kvs} == written
     assert list(tmp_path.rglob("*.sst"))
+
+
+def test_directory_opens_with_the_example_of_the_previous_release_and_back(tmp_path):
+    def opened(source):
+        (file := tmp_path / f"example{len(list(tmp_path.glob('*.py')))}.py").write_text(source)
+        return closing(runpy.run_path(str(file))["trimaran_storage"]().open_state(options_for(tmp_path)))
+
+    file = "docs/examples/rocksdb_storage/trimaran_rocksdb.py"
+    shown = subprocess.run(
+        ["git", "show", f"f73f774:{file}"], cwd=REPOSITORY, capture_output=True, text=True, check=False
+    )
+    if shown.returncode:
+        pytest.skip("this checkout lacks the history")
+    old, new = shown.stdout, (REPOSITORY / file).read_text()
+    records, pairs = [], []
+    for main, source in enumerate((old, new, old, new, old, new), 2):
+        with opened(source) as state:
+            assert content_of(state.snapshot()) == ({"b": pairs} if pairs else {}, records)
+            assert source is old or state.size().in_use // 100_000 == len(records)
+            records.append(record(main, size=100_000))
+            pairs.append((b"%d" % main * 600, b""))
+            state.commit(batch_of(records[-1:], {"b": dict(pairs[-1:])}))
+            state.defragment() if main > 4 else state.sync()
 
 
 def test_member_reaches_its_quota_and_recovers_after_a_defragmentation(example, tmp_path):

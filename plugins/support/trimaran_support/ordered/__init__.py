@@ -1,0 +1,33 @@
+"""Turns an ordered key-value library into a storage backend. docs/plugins/storage.md has an example.
+
+The backend is a class with four methods (`Database`). This package adds the encodings, the sizes, `install` and `defragment`.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+
+from trimaran.hooks.storage import StoragePlugin
+from trimaran_support.ordered.database import Database, ReadRange
+from trimaran_support.ordered.folders import state_files
+from trimaran_support.ordered.rows import Encoding
+from trimaran_support.ordered.state import OrderedState
+
+__all__ = ["Database", "ReadRange", "ordered_storage"]
+
+
+def ordered_storage(name: str, summary: str, database: type[Database]) -> StoragePlugin:
+    """Declare a storage plugin that keeps the state in `database`, and the Raft log in the built-in `segments`.
+
+    Return the result from your `trimaran_storage` hook. The log is not kept in the library, because a log must detect
+    its own damage, and a library may silently drop everything after one wrong byte.
+
+    Args:
+        name: the value of `--storage`. The state's files in the data directory begin with it.
+        summary: a few words for `trimaran plugins`.
+        database: the class. It is called with a folder, which is either empty or has its files.
+
+    Raises ValueError if the class's `key_bytes_max` is too small.
+    """
+    open_state = partial(OrderedState, name, database, Encoding(getattr(database, "key_bytes_max", None)))
+    return StoragePlugin(name, summary, None, open_state, default_log="segments", state_files=state_files(name))
