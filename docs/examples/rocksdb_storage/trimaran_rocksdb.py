@@ -12,10 +12,12 @@ from trimaran_support.ordered import ReadRange, ordered_storage
 
 
 class RocksDB:
-    damage = "Corruption"
+    damage = "Corruption|does not exist"
 
     def __init__(self, folder: Path) -> None:
         options = rocksdict.Options(raw_mode=True)
+        # Otherwise RocksDB would replace a lost file CURRENT, and then delete the data.
+        options.create_if_missing(not any(folder.iterdir()))
         # After a crash, replay the write-ahead log up to its first incomplete batch.
         options.set_wal_recovery_mode(rocksdict.DBRecoveryMode.point_in_time())
         options.set_write_buffer_size(16 << 20)
@@ -39,14 +41,19 @@ class RocksDB:
         def read(start: bytes, end: bytes, limit: int) -> list[tuple[bytes, bytes]]:
             rows = []
             cursor.seek(start)
-            while len(rows) < limit and cursor.valid() and (key := cursor.key()) < end:
+            while cursor.valid() and (key := cursor.key()) < end:
                 rows.append((key, cursor.value()))
+                if len(rows) == limit:  # the next step may have to skip many deleted keys
+                    break
                 cursor.next()
             cursor.status()  # otherwise an error would look like the end
             return rows
 
         cursor = self.db.iter()  # in rocksdict 0.3.29, the iterators of `snapshot()` see later writes
-        yield read
+        try:
+            yield read
+        finally:
+            cursor = None  # a traceback that refers to it would keep the database locked
 
     def close(self) -> None:
         del self.db  # `Rdict.close` would flush the memtable, which fails on a full disk

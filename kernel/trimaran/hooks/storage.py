@@ -16,7 +16,7 @@ The kernel only locks the data directory.
 
 Opening. The directory may still be refused because of its other store. So a state creates no file until the first write
 or `sync`, although opening an existing one may run its library's recovery. A log and the built-in states promise more:
-Opening a store, `load`, the short reads and `close` leave every file and name unchanged, even after a crash. The first
+opening a store, `load`, the short reads and `close` leave every file and name unchanged, even after a crash. The first
 call that writes creates missing files and migrates old ones; at a start, this is `sync`.
 
 Errors. A method that cannot do its work raises `StorageError`. If a write raises it, the member stops, and calls only
@@ -327,8 +327,8 @@ class StoragePlugin:
     `default_log` names the storage plugin for the log if the configuration names none; empty means this plugin itself.
     `on_disk` is False for a plugin that keeps nothing when the process ends. A store on a server keeps its data: the data
     directory then has only the member's identity.
-    `state_files` are glob patterns for the state's files in the data directory. A repair moves them away and opens an empty
-    store. Without them, it calls `install` on the damaged one, which must therefore still open.
+    `state_files` are glob patterns for the state's files and folders in the data directory. A repair moves them away and
+    opens an empty store. Without them, it calls `install` on the damaged one, which must therefore still open.
     """
 
     name: str

@@ -142,9 +142,11 @@ class StateStoreTests(RenamedTests, ABC):
         with closing(self._open_state(live)) as store:
             store.commit(batch_of([record(2), record(3)], {"meta": {b"index": b"3"}}))
             shutil.copytree(live, crashed)
-        for path in (live, crashed):
-            with closing(self._open_state(path)) as store:
-                content = content_of(store.snapshot())
+            store.sync()
+            synced = content_of(store.snapshot())
+        with closing(self._open_state(crashed)) as store:
+            recovered = content_of(store.snapshot())  # the commit may be lost
+        for path, content in ((live, synced), (crashed, recovered)):
             read_and_close(self._open_state(path))
             with closing(self._open_state(path)) as store:
                 equal(content_of(store.snapshot()), content, "content after a state store was opened, read and closed")

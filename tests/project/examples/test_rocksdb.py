@@ -12,6 +12,7 @@ import pytest
 from tests.build import REPOSITORY, python_path
 from tests.servers import running, trimaran
 from trimaran import connect_blocking, errors
+from trimaran.hooks.storage import StorageCorruptError
 from trimaran_testing.storage import batch_of, content_of, options_for, record
 
 pytestmark = pytest.mark.long
@@ -82,6 +83,20 @@ def test_directory_opens_with_the_example_of_the_previous_release_and_back(tmp_p
             pairs.append((b"%d" % main * 600, b""))
             state.commit(batch_of(records[-1:], {"b": dict(pairs[-1:])}))
             state.defragment() if main > 4 else state.sync()
+
+
+def test_database_that_has_lost_a_file_is_refused_and_kept(tmp_path):
+    plugin = runpy.run_path(str(REPOSITORY / "docs/examples/rocksdb_storage/trimaran_rocksdb.py"))["trimaran_storage"]()
+    with closing(plugin.open_state(options_for(tmp_path))) as state:
+        state.install({}, [record(2)])
+    [lost] = tmp_path.glob("*/CURRENT")
+    lost.rename(tmp_path / "saved")
+    for _ in range(2):
+        with pytest.raises(StorageCorruptError):
+            plugin.open_state(options_for(tmp_path))
+    (tmp_path / "saved").rename(lost)
+    with closing(plugin.open_state(options_for(tmp_path))) as state:
+        assert state.revisions((0, 0), 9) == [record(2)]
 
 
 def test_member_reaches_its_quota_and_recovers_after_a_defragmentation(example, tmp_path):

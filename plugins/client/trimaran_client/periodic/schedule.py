@@ -59,7 +59,7 @@ class Schedule:
         """
         if not callable(self._every) or now >= record.next_at:
             return record
-        if (missed := self._after(record.since)) >= record.next_at or self._could_draw(record):
+        if (missed := self._after(record.since)) == record.next_at or self._could_draw(record):
             return record
         if now < missed:  # a later start must not take an outage at that time for a deployment
             return record._replace(next_at=missed)
@@ -69,9 +69,10 @@ class Schedule:
         return Record(now, following, record.last)
 
     def _could_draw(self, record: Record) -> bool:
-        """Whether the function has jitter that explains the record's later `next_at`. Then the schedule is unchanged."""
+        """Whether the function has jitter that explains the record's `next_at`. Then the schedule is unchanged."""
         draws = [self._next_time(record.since) for _ in range(_DRAWS)]
-        return record.next_at <= max(draws) + (max(draws) - min(draws))
+        spread = max(draws) - min(draws)
+        return min(draws) - spread <= record.next_at <= max(draws) + spread
 
     def noted(self, record: Record, now: float) -> Record:
         """The record as it should be stored."""

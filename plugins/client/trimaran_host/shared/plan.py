@@ -33,7 +33,7 @@ class DefaultTimeout(float):
 OPEN_TIMEOUT_S: Final = DefaultTimeout(30.0)
 _POSTGRESQL: Final = re.compile(r"postgres(ql)?(\+\w+)?://", re.IGNORECASE)
 #: What remains of a scheme in `BASE_DIR / "profile://shop"`.
-_SCHEMES: Final = frozenset(("profile:", "http:", "https:"))
+_SCHEMES: Final = frozenset(("profile:", "http:", "https:", "unix:", "unixs:", "postgres:", "postgresql:"))
 _CONFIG_SUFFIXES: Final = (".toml", ".yaml", ".yml")
 
 

@@ -70,6 +70,14 @@ def delay_s(recent_repairs: int) -> float:
     )
 
 
+def _delete(path: Path) -> None:
+    """Delete a file, a link or a whole folder, if it exists."""
+    if path.is_dir() and not path.is_symlink():
+        shutil.rmtree(path)
+    else:
+        path.unlink(missing_ok=True)
+
+
 class Repairs:
     """Implements trimaran.runtime.cluster.engine.Repairs."""
 
@@ -248,17 +256,14 @@ class Repairs:
 
     def _delete_kept(self) -> None:
         for folder in (self._path / KEPT, self._path / _MOVING):
-            if folder.is_symlink() or folder.is_file():
-                folder.unlink()
-            elif folder.exists():
-                shutil.rmtree(folder)
+            _delete(folder)
 
     def _set_aside(self, files: Sequence[Path]) -> None:
         if self._damaged is _DamagedFiles.IN_PLACE:
             self._move_to_kept(files)
         else:  # an earlier attempt has made these
             for file in files:
-                file.unlink()
+                _delete(file)
         is_full = self._resources.host.system.free_bytes(self._path) < RESERVE_BYTES // 2
         if is_full and (self._path / KEPT).exists():  # not even an empty store may open
             self._give_up_kept()
@@ -269,7 +274,7 @@ class Repairs:
         moving.mkdir(mode=0o700, exist_ok=True)
         for file in files:
             if (moving / file.name).exists():  # the store has made a new one since an interruption
-                file.unlink()
+                _delete(file)
             else:
                 file.rename(moving / file.name)
         moving.rename(self._path / KEPT)
@@ -299,7 +304,7 @@ class Repairs:
     def _keep_or_delete(self, snapshot_bytes: int, estimated_bytes: int | None) -> None:
         """Keep the damaged files if the new state has space to grow, or would not even fit without them."""
         kept = self._path / KEPT
-        kept_bytes = sum(file.stat().st_size for file in kept.iterdir())
+        kept_bytes = sum(file.stat().st_size for file in kept.rglob("*") if file.is_file())
         self._check_space(estimated_bytes, kept_bytes)
         # A store can be several times as large as its snapshot, and the old one shows how much. An interruption may mean
         # that this estimate was too low, so the second attempt needs a wide margin.

@@ -5,6 +5,7 @@ The backend is a class with four methods (`Database`). This package adds the enc
 
 from __future__ import annotations
 
+import re
 from functools import partial
 
 from trimaran.hooks.storage import StoragePlugin
@@ -25,9 +26,11 @@ def ordered_storage(name: str, summary: str, database: type[Database]) -> Storag
     Args:
         name: the value of `--storage`. The state's files in the data directory begin with it.
         summary: a few words for `trimaran plugins`.
-        database: the class. It is called with a folder, which is either empty or has its files.
+        database: the class. It is called with a folder, which is empty or contains the database.
 
-    Raises ValueError if the class's `key_bytes_max` is too small.
+    Raises ValueError if the class's `key_bytes_max` is too small, or if its `damage` is missing or matches every error.
     """
+    if re.search(getattr(database, "damage", None) or "", ""):
+        raise ValueError(f"{database.__name__}.damage must be a regular expression for the errors that mean corruption")
     open_state = partial(OrderedState, name, database, Encoding(getattr(database, "key_bytes_max", None)))
     return StoragePlugin(name, summary, None, open_state, default_log="segments", state_files=state_files(name))

@@ -26,7 +26,10 @@ class Database(Protocol):
     damage: ClassVar[str]
 
     def __init__(self, folder: Path) -> None:
-        """Open the database in `folder`, or create it if the folder is empty. This may run the library's recovery."""
+        """Open the database in `folder`, which may run the library's recovery.
+
+        Create it only if the folder is empty: a library that has lost one of its files may otherwise delete the rest.
+        """
 
     def write(self, changes: Mapping[bytes, bytes | None]) -> None:
         """Put these values atomically; None deletes a key, which may be missing.

@@ -20,6 +20,7 @@ from typing import Final
 from uuid import uuid4
 
 from trimaran.disk.fsync import fsync_dir, replace_file
+from trimaran.disk.space import check_space_to_defragment
 from trimaran.hooks.log import Logger
 from trimaran.hooks.storage import StorageCorruptError, StorageError, StorageOptions
 from trimaran_support.ordered.database import Database, ReadRange
@@ -35,7 +36,12 @@ def _folder_pattern(name: str) -> str:
 
 
 def state_files(name: str) -> tuple[str, ...]:
-    return f"{escape(name)}.current", f"{_folder_pattern(name)}/*"
+    return f"{escape(name)}.current", _folder_pattern(name)
+
+
+def _advice(folders: Sequence[Path]) -> str:
+    names = " or ".join(folder.name for folder in folders)
+    return f"if only that file was lost or damaged, write the name of the database's folder into it: {names}"
 
 
 @contextmanager
@@ -82,29 +88,37 @@ class _Folder:
 
 
 class Folders:
-    """Opening creates and deletes no file. `view` and `file_bytes` may be called on any thread, during a write."""
+    """No folder is created or deleted before the first write. `view` and `file_bytes` work on any thread, during a write."""
 
     def __init__(self, name: str, kind: type[Database], options: StorageOptions) -> None:
         self._name, self._kind, self._directory, self._log = name, kind, options.data_dir, options.log
         self._pointer = self._directory / f"{name}.current"
         #: Guards the switch to another folder against a view that is being opened.
         self._lock = threading.Lock()
-        self._has_tidied = self._has_failed = False
+        self._has_tidied = self._has_failed = self._is_closed = False
         with _translated(kind, self._pointer):
             self._live = _Folder(kind, self._read_pointer(), self._log) if self._pointer.exists() else None
+        if self._live is None and (found := self._found()):  # or a crash has interrupted the first write
+            self._log.warning("storage_pointer_missing", file=str(self._pointer), next_step=_advice(found))
+
+    def _found(self) -> list[Path]:
+        return sorted(self._directory.glob(_folder_pattern(self._name)))
 
     def _read_pointer(self) -> Path:
-        name = self._pointer.read_text("ascii", "replace")
+        name = self._pointer.read_text("ascii", "replace").strip()
+        if not fnmatchcase(name, _folder_pattern(self._name)):
+            advice = f"; {_advice(found)}" if (found := self._found()) else ""
+            raise StorageCorruptError(f"{self._pointer} does not name a database{advice}")
         path = self._directory / name
-        # A library would create an empty database in place of a lost one.
-        if not (fnmatchcase(name, _folder_pattern(self._name)) and path.is_dir() and any(path.iterdir())):
-            raise StorageCorruptError(f"{self._pointer} does not name a database")
+        if not (path.is_dir() and any(path.iterdir())):  # a library would create an empty database in its place
+            raise StorageCorruptError(f"{path} is missing or empty, but {self._pointer.name} names it as the database")
         return path
 
     @contextmanager
     def view(self) -> Iterator[ReadRange]:
         """Before the first write, the view is empty."""
         with self._lock:
+            self._check_open()
             if folder := self._live:
                 folder.retain()
         if folder is None:
@@ -135,6 +149,11 @@ class Folders:
                     total += os.path.getsize(os.path.join(directory, name))
         return total
 
+    def check_space_to_copy(self, copied_bytes: int) -> None:
+        """Raises NoSpaceError if a copy would nearly fill the disk."""
+        with _translated(self._kind, self._directory):
+            check_space_to_defragment(self._directory, copied_bytes)
+
     def write(self, changes: Mapping[bytes, bytes | None]) -> None:
         with (folder := self._writable()).errors():
             folder.database.write(changes)
@@ -142,18 +161,27 @@ class Folders:
     def sync(self) -> None:
         with (folder := self._writable()).errors():
             folder.database.sync()
+        if not (folder.path.is_dir() and self._pointer.is_file()):  # the log must not be truncated after this sync
+            raise StorageError(f"{folder.path} or {self._pointer.name} was deleted or moved while the member ran")
 
     def _writable(self) -> _Folder:
         self._prepare()
         return self._live or self.replace(())
 
+    def _check_open(self) -> None:
+        if self._is_closed:
+            raise StorageError(f"the state in {self._directory} is closed")
+
     def _prepare(self) -> None:
-        """Call this before each write. The first deletes the folders that a crash or a repair has left."""
+        """Call this before each write. The first deletes the folders that a crash has left."""
+        self._check_open()
         if self._has_failed:
             raise StorageError(f"{self._pointer} could not be replaced: check the disk, and restart the member")
         if not self._has_tidied:
+            with _translated(self._kind, self._directory):
+                fsync_dir(self._directory)  # the last run may have died before its switch was durable
             self._has_tidied = True
-            for path in self._directory.glob(_folder_pattern(self._name)):
+            for path in self._found():
                 if self._live is None or path != self._live.path:
                     shutil.rmtree(path, ignore_errors=True)
 
@@ -197,6 +225,7 @@ class Folders:
         return old
 
     def close(self) -> None:
+        self._is_closed = True
         if old := self._switch_to(None):
             old.release()
 

@@ -95,7 +95,7 @@ class Encoding:
         return key.partition(b"\0")[2], value
 
     def pairs_of(self, rows: Iterable[Row]) -> Iterator[Row]:
-        """Decode a bucket's rows. Keys that were cut alike are in the order of their digests, so this sorts them."""
+        """Decode a bucket's rows. Long keys that share their kept prefix are stored in the order of their digests, so sort them."""
         for _, alike in groupby(rows, lambda row: row[0][: self._cut]):
             yield from sorted(map(self.pair_of, alike))
 

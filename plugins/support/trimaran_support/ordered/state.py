@@ -142,6 +142,7 @@ class OrderedState:
         self._replace(chain(pairs, map(record_row, revisions)))
 
     def defragment(self) -> None:
+        self._folders.check_space_to_copy(self._usage.in_use)
         with closing(self.snapshot()) as view:
             self._replace(chain(view.rows(*PAIRS), view.rows(*RECORDS)))
 

@@ -81,6 +81,13 @@ def test_time_that_is_missed_after_the_deployment_is_made_up():
     assert restarted.due_at(restarted.adopted(deployed, at(9.1)), at(9.1)) == at(9)
 
 
+def test_rollback_restores_the_later_time():
+    weekly = after_a_run(every(7 * 24, 8), 8)
+    daily = Schedule(every(24, 9)).adopted(weekly, at(8.25))
+    assert daily.next_at < weekly.next_at
+    assert Schedule(every(7 * 24, 8)).adopted(daily, at(8.5)) == weekly
+
+
 def test_worker_compares_only_when_it_starts(monkeypatch):
     """Later, the record of an old worker with a longer period must not postpone it."""
     now, runs = [at(12.5)], []

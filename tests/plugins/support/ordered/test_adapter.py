@@ -1,7 +1,9 @@
 """What `ordered_storage` adds to a library: errors, sizes, folders and bounded memory."""
 
+import shutil
 import tracemalloc
 from contextlib import closing
+from dataclasses import replace
 from unittest.mock import Mock
 
 import lmdb
@@ -9,6 +11,7 @@ import pytest
 
 import trimaran
 from tests.plugins.support.ordered.on_lmdb import Lmdb
+from trimaran.disk import space
 from trimaran.hooks.storage import StorageCorruptError, StorageError
 from trimaran_support.ordered import folders, ordered_storage
 from trimaran_testing.storage import batch_of, content_of, options_for, record
@@ -31,11 +34,33 @@ def test_only_the_declared_errors_count_as_damage(opened, monkeypatch, error, is
     assert isinstance(raised.value, StorageCorruptError) == is_damage
 
 
-@pytest.mark.parametrize("pointer", [b"", b"../other", b"kv-" + b"0" * 32, b"\xff\0"])
+@pytest.mark.parametrize("pointer", [b"", b"../other", b"\xff\0"])
 def test_pointer_to_no_database_is_damage(opened, tmp_path, pointer):
     (tmp_path / f"kv-{'0' * 32}").mkdir()
     (tmp_path / "kv.current").write_bytes(pointer)
-    with pytest.raises(StorageCorruptError, match="does not name a database"):
+    with pytest.raises(StorageCorruptError, match=r"does not name a database.*: kv-0{32}"):
+        opened()
+
+
+def test_lost_pointer_is_reported_and_can_be_written_by_hand(opened, tmp_path):
+    with opened() as state:
+        state.commit(batch_of([record(2)]))
+    [folder], log = tmp_path.glob("kv-*"), Mock()
+    (tmp_path / "kv.current").unlink()
+    PLUGIN.open_state(replace(options_for(tmp_path), log=log)).close()
+    assert log.warning.call_args.kwargs["next_step"].endswith(folder.name)
+    (tmp_path / "kv.current").write_text(f"{folder.name}\n")
+    with opened() as state:
+        assert state.revisions((0, 0), 9) == [record(2)]
+
+
+def test_deleted_folder_fails_the_next_sync_and_the_next_start(opened, tmp_path):
+    with opened() as state:
+        state.sync()
+        shutil.rmtree(*tmp_path.glob("kv-*"))
+        with pytest.raises(StorageError, match="deleted or moved"):
+            state.sync()
+    with pytest.raises(StorageCorruptError, match="is missing or empty"):
         opened()
 
 
@@ -80,6 +105,47 @@ def test_no_write_follows_a_failed_switch(opened, monkeypatch):
             state.commit(batch_of([record(3)]))
     with opened() as state:
         assert state.revisions((0, 0), 9) == [record(2)]
+
+
+def test_closed_state_refuses_calls_and_keeps_its_content(opened):
+    with opened() as state:
+        state.commit(batch_of([record(2)]))
+    for call in (state.sync, state.defragment, state.snapshot, lambda: state.install({}, [])):
+        with pytest.raises(StorageError, match="is closed"):
+            call()
+    with opened() as state:
+        assert state.revisions((0, 0), 9) == [record(2)]
+
+
+def test_no_folder_is_deleted_until_the_last_switch_is_durable(opened, tmp_path, monkeypatch):
+    with opened() as state:
+        state.sync()
+    (previous := tmp_path / f"kv-{'0' * 32}").mkdir()
+    monkeypatch.setattr(folders, "fsync_dir", Mock(side_effect=OSError("fsync failed")))
+    with opened() as state, pytest.raises(StorageError, match="fsync failed"):
+        state.sync()
+    assert previous.exists()
+
+
+def test_defragmentation_is_refused_on_a_nearly_full_disk(opened, monkeypatch):
+    monkeypatch.setattr(space, "free_bytes", lambda _path: 1000)
+    with opened() as state:
+        state.commit(batch_of([record(2, size=5000)]))
+        with pytest.raises(space.NoSpaceError):
+            state.defragment()
+        state.commit(batch_of([record(3)]))
+
+
+def test_repair_takes_each_folder_whole(opened, tmp_path):
+    with opened() as state:
+        state.sync()
+    assert {path for pattern in PLUGIN.state_files for path in tmp_path.glob(pattern)} == set(tmp_path.iterdir())
+
+
+@pytest.mark.parametrize("damage", [None, "", ".*", "Corrupt|"])
+def test_damage_must_not_match_every_error(damage):
+    with pytest.raises(ValueError, match="errors that mean corruption"):
+        ordered_storage("kv", "", type("Vague", (Lmdb,), {"damage": damage}))
 
 
 def test_install_and_defragmentation_hold_only_a_small_part_in_memory(opened):
