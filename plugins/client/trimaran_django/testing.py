@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+import unittest
 from collections.abc import Awaitable
 from contextlib import ExitStack
 from typing import Any
@@ -70,3 +71,7 @@ class Runner(runner.DiscoverRunner):  # type: ignore[misc]
     def teardown_test_environment(self, **kwargs: Any) -> None:
         PROJECT.end_tests()
         super().teardown_test_environment(**kwargs)
+
+    def get_resultclass(self) -> type:
+        """Unlike Django's method, this never returns None, so a derived runner can extend the class."""
+        return super().get_resultclass() or unittest.TextTestResult

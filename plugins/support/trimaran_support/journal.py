@@ -100,8 +100,8 @@ class Witness(NamedTuple):
 
     knows_point: bool
     has_random_id: bool
-    state_bytes: int
     incarnations: list[int]
+    state_bytes: int = 0
 
     def encode(self) -> bytes:
         numbers = (self.state_bytes, *self.incarnations)
@@ -110,7 +110,7 @@ class Witness(NamedTuple):
     @staticmethod
     def decode(data: bytes) -> Witness:
         state_bytes, *incarnations = (int.from_bytes(data[at : at + 8]) for at in range(2, len(data), 8))
-        return Witness(bool(data[0]), bool(data[1]), state_bytes, incarnations)
+        return Witness(bool(data[0]), bool(data[1]), incarnations, state_bytes)
 
 
 def encode_entries(entries: Iterable[Entry]) -> bytes:

@@ -11,6 +11,7 @@ from random import Random
 
 import pytest
 
+from tests.plugins.parts.metrics.scraping import scrape
 from tests.seeds import fault_seed
 from tests.servers import require_tool
 from tests.system.cluster.client import Client
@@ -100,13 +101,23 @@ def fill(cluster: Cluster, name: str, writes: int, bytes_each: int = 256) -> int
         return max(int(answer.header.revision) for answer in answers)
 
 
+def log_entries(cluster: Cluster, name: str) -> float:
+    return scrape(f"http://{cluster.members[name].address}")["trimaran_raft_log_entries"].value()
+
+
 def test_interrupted_snapshot_transfer_is_retried() -> None:
     with cluster_of(3, "--snapshot-count", "100") as cluster:
         late = cluster.followers()[0]
         cluster.kill(late)
         leader = cluster.wait_leader(cluster.up())
         # More entries than the leader keeps for followers that lag a little.
-        revision = fill(cluster, leader, 5600)
+        written = 5600
+        fill(cluster, leader, written)
+        # Until the leader notices that the follower is down, it keeps every entry for it.
+        while max(log_entries(cluster, name) for name in cluster.up()) >= written:
+            assert written < 50_000, "the log is never truncated"
+            fill(cluster, leader, 200)
+            written += 200
         policy = Policy(snapshot_bytes_max=200_000)
         senders = cluster.up()  # the leader may have changed meanwhile
         cluster.network.set(senders, [late], policy)

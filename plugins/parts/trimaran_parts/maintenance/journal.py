@@ -107,7 +107,7 @@ class Journal:
         link = self._link(after, Point(self._recent.last_index, member.store.revision, 0, 0))
         is_dated = link is Link.GAP and after.made != 0 and member.machine.times.second_of(after.revision) == after.made
         incarnations = sorted(each.incarnation for each in member.machine.members.all() if each.incarnation)
-        witness = Witness(link is Link.CONTINUES or is_dated, member.consensus is None, member.used_bytes, incarnations)
+        witness = Witness(link is Link.CONTINUES or is_dated, member.consensus is None, incarnations, member.used_bytes)
         call.reply(BytesValue(value=witness.encode()).SerializeToString())
 
     def read(self, call: ServedCall, query: Query) -> None:

@@ -20,6 +20,7 @@ class ManualPort:
         self.events = []
         self.before_response = False
         self.held = []
+        self.problem = None
 
     def run(self, plugin, job, timeout_s, done):
         self.jobs.append((job, done))
