@@ -37,8 +37,8 @@ def pytest_configure(config):
 
 @cache
 def promised_names():
-    """The names of the test functions in docs/guarantees.md."""
-    return frozenset(re.findall(r"`(test_\w+)`", (REPOSITORY / "docs" / "guarantees.md").read_text()))
+    """The names of the test functions in the comments of docs/guarantees.md."""
+    return frozenset(re.findall(r"\btest_\w+", (REPOSITORY / "docs" / "guarantees.md").read_text()))
 
 
 @cache

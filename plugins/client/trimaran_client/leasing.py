@@ -66,7 +66,7 @@ class HeldLease:
 
     Pass `id` to puts. If another client revokes the lease, this is noticed at the next renewal, within a third of the
     TTL. A held lease alone does not make writes safe: compare a key of the lease in the transaction that writes
-    (docs/recipes.md). With `existing`, `lease_id` is an existing lease: it is renewed instead of created, and keeps
+    (docs/locks.md). With `existing`, `lease_id` is an existing lease: it is renewed instead of created, and keeps
     its TTL.
     """
 

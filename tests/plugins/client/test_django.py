@@ -349,7 +349,7 @@ engine, app = sqlalchemy.create_engine(url, **options), flask.Flask("shop")
 app.config.update(SQLALCHEMY_DATABASE_URI=url, SQLALCHEMY_ENGINE_OPTIONS=options)
 db = flask_sqlalchemy.SQLAlchemy(app)
 ship = lambda session, _job: print(session.scalar(sqlalchemy.text("SELECT 1")))
-{re.search("def with_sqlalchemy[^`]*", (REPOSITORY / "docs/recipes.md").read_text())[0]}
+{re.search("def with_sqlalchemy[^`]*", (REPOSITORY / "docs/work-queues.md").read_text())[0]}
 functions = [with_sqlalchemy, with_flask]
 {DROPPING}
 with app.app_context():

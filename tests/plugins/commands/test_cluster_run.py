@@ -20,7 +20,7 @@ from tests.system.cluster.harness import wait_for
 from trimaran import errors, open_store_blocking
 
 pytestmark = [pytest.mark.long, pytest.mark.cluster]
-_, PYTHON, *_ = re.findall(r"```\w+\n(.*?)```", (REPOSITORY / "docs/compose.md").read_text(), re.DOTALL)
+[PYTHON] = re.findall(r"```py\n(.*?)```", (REPOSITORY / "docs/compose.md").read_text(), re.DOTALL)
 
 
 def has_exited(folder):
@@ -41,7 +41,7 @@ def test_data_survives_a_killed_runner_a_move_and_a_restore(tmp_path):
     assert shell(tmp_path, f"trimaran cluster init prod --port {port}").endswith("Next: trimaran cluster run prod\n")
     with started(folder) as runner:
         read_until(runner)
-        shell(tmp_path, f"python <<'END'\n{PYTHON.replace('2379', str(port))}END")
+        shell(tmp_path, f"python <<'END'\n{PYTHON}END")
         assert as_root(folder, DOCTOR) == HEALTHY
         assert "already running" in shell(folder, "trimaran cluster run .", 1)
         runner.kill()

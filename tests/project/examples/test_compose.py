@@ -11,9 +11,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.doc_examples import shown
 from tests.plugins.commands.composed import read_until, shell, started
 from tests.plugins.commands.ports import free_ports
+from tests.project.examples.walkthrough import commands
 from tests.servers import REPOSITORY, child_environment
 
 pytestmark = pytest.mark.long
@@ -29,10 +29,11 @@ with store:
 
 
 def block(text, page="compose.md"):
-    """The page's only example that contains `text`."""
+    """The commands or code of the page's only example that contains `text`."""
     blocks = re.findall(r"```\w+\n(.*?)```", (REPOSITORY / "docs" / page).read_text(), re.DOTALL)
-    [found] = [each for each in blocks if text in each]
-    return found.strip()
+    scripts = ["\n".join(command for command, _ in commands(each)) or each.strip() for each in blocks]
+    [found] = [each for each in scripts if text in f"\n{each}\n"]
+    return found
 
 
 class Reader:
@@ -67,27 +68,26 @@ class Reader:
 
 
 def test_one_cluster_runs_as_servers_and_inside_an_application(tmp_path):
-    reader, examples = Reader(tmp_path), shown("compose.md")
+    reader = Reader(tmp_path)
     shell(tmp_path, f"{block('--storage')} --port {free_ports(6)}")
     with reader.cluster():
         reader.run(block("add-user"))
         reader.wait_for(
             "(. prod/users/alice/env; for at in ${ETCDCTL_ENDPOINTS//,/ }; do trimaran get public/ --endpoints $at || exit; done)"
         )
-        for command, output in examples:
-            assert reader.run(command) == output
+        assert reader.run(block("public/greeting")) == ["OK", "Error: etcdserver: permission denied"]
         reader.run(block("remove-user"))
         reader.run(block("renew"))
 
     for name in ("m1", "m2", "m3"):
-        opening = block("open_store").replace("m1", name)
+        opening = block("\nstore = ", "members-in-workers.md").replace("m1", name)
         (tmp_path / f"{name}.py").write_text(APPLICATION.format(opening=opening, name=name))
     with ExitStack() as applications:
         for name in ("m1", "m2", "m3"):
             applications.enter_context(reader.running(f"python {name}.py"))
         reader.wait_for("[ $(trimaran get private/ --prefix | grep -c 'hello, only for us') = 3 ]")
 
-    reader.run(f"{block('prod/backup', 'backup.md')} --encryption-key-file prod/m1/data.key")
+    reader.run(f"{block('--verify', 'backup.md')} --encryption-key-file prod/m1/data.key")
     stored = {path: path.read_bytes() for path in (tmp_path / "prod").rglob("*") if path.is_file()}
     assert any("lmdb" in path.name or path.suffix == ".mdb" for path in stored)
     assert not [path for path, data in stored.items() if b"only for us" in data]
@@ -95,14 +95,15 @@ def test_one_cluster_runs_as_servers_and_inside_an_application(tmp_path):
 
 def test_members_change_and_the_backup_is_restored(tmp_path):
     reader = Reader(tmp_path)
-    shell(tmp_path, f"trimaran cluster init prod --port {free_ports(10)}")
+    shell(tmp_path, f"trimaran cluster init prod --port {free_ports(12)}")
     with reader.cluster():
         reader.run("trimaran put hello world")
         reader.run(block("add-member", "clusters.md"))
-        reader.run(block("replace-member", RECOVERY))
+        reader.run(block("remove-member", "clusters.md"))
+        reader.run("trimaran cluster replace-member prod m3 m6")
     reader.run(block("cluster restore prod\n", RECOVERY))
     with reader.cluster():
-        assert reader.members() == ["m1", "m2", "m4"]
+        assert reader.members() == ["m1", "m2", "m6"]
         assert reader.run("trimaran get hello") == ["hello", "world"]
 
 

@@ -1,9 +1,8 @@
-"""The code in docs/embedding.md and the examples next to it runs, and prints what the page says."""
+"""The programs in docs/examples run, and print what they should."""
 
 from __future__ import annotations
 
 import os
-import re
 import subprocess
 import sys
 from pathlib import Path
@@ -16,8 +15,6 @@ from tests.servers import REPOSITORY
 pytestmark = pytest.mark.long
 
 DOCS = REPOSITORY / "docs"
-_BLOCK = re.compile(r"```python\n((?:(?!```).)*)```\n\n```text\n(.*?)```", re.DOTALL)
-BLOCKS = _BLOCK.findall((DOCS / "embedding.md").read_text())
 
 #: What each example prints, in whichever order its tasks run.
 EXAMPLES = {
@@ -52,17 +49,6 @@ def run(command: list[str], folder: Path) -> str:
     )
     assert done.returncode == 0, done.stdout + done.stderr
     return done.stdout
-
-
-def test_every_block_that_is_a_program_is_run() -> None:
-    programs = (DOCS / "embedding.md").read_text().count("```python\n")
-    assert len(BLOCKS) == programs >= 1
-
-
-@pytest.mark.parametrize("block", range(len(BLOCKS)))
-def test_code_block_prints_the_documented_output(block: int, tmp_path: Path) -> None:
-    code, output = BLOCKS[block]
-    assert run(["-W", "error", "-c", code], tmp_path) == output
 
 
 def test_every_example_is_run() -> None:

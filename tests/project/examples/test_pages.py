@@ -1,8 +1,8 @@
-"""The code on the client's pages runs, against trimaran and etcd servers.
+"""The code on the client's pages also runs against servers: trimaran's and etcd's.
 
-All lines after `>>>` of a page are one session. A `python` block is a program, and must print what the block below it
-shows. Its address is replaced by that of a test server; https://127.0.0.1:2379 stands for a server that requires
-certificates, with files named as on the page.
+All lines after `>>>` of a page are one session, whose directory is replaced by the address of a test server. A `python`
+block is a program, and must print what the block below it shows; https://127.0.0.1:2379 stands for a server that
+requires certificates, with files named as on the page.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from trimaran_client import Auth, Cluster, Maintenance, RemoteClient
 pytestmark = pytest.mark.long
 
 ADDRESS = "127.0.0.1:2379"
-PAGES = ("client.md", "recipes.md", "embedding.md")
+PAGES = ("client.md", "watches.md", "locks.md", "work-queues.md", "periodic-jobs.md", "recipes.md")
 PROGRAMS = re.findall(
     r"```python\n((?:(?!```).)*)```\n\n```text\n((?:(?!```).)*)```",
     (REPOSITORY / "docs" / "client.md").read_text(),
@@ -42,7 +42,8 @@ def test_page_session_produces_the_documented_output(page: str, kind: str, tmp_p
     if kind == "etcd":
         require_tool("etcd")
     with running(DESCRIBE[kind](tmp_path / "server")) as server:
-        (tmp_path / page).write_text((REPOSITORY / "docs" / page).read_text().replace(ADDRESS, server.address))
+        text = (REPOSITORY / "docs" / page).read_text().replace('("data")', f'("http://{ADDRESS}")')
+        (tmp_path / page).write_text(text.replace(ADDRESS, server.address))
         _run([str(Path(__file__).with_name("session.py")), page], tmp_path)
 
 

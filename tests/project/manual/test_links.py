@@ -51,6 +51,25 @@ def test_links_and_anchors_resolve() -> None:
     assert not broken, "\n".join(broken)
 
 
+def test_pages_that_errors_logs_and_comments_name_exist() -> None:
+    patterns = ("kernel/**/*.py", "plugins/**/*.py", "plugins/**/*.tmpl", "plugins/**/*.js", "deploy/**/*")
+    sources = [path for pattern in patterns for path in REPOSITORY.glob(pattern) if path.is_file()]
+    named = {found for path in sources for found in re.findall(r"(docs/[\w/-]+\.md)#?([\w-]*)", path.read_text())}
+    assert len(named) > 30
+    broken = [
+        (page, anchor)
+        for page, anchor in named
+        if not (REPOSITORY / page).exists() or (anchor and anchor not in anchors(REPOSITORY / page))
+    ]
+    assert broken == []
+
+
+def test_no_guide_repeats_a_heading() -> None:
+    guides = [page for page in PAGES if "reference" not in page.parts and page.name != "CHANGELOG.md"]
+    headings = {page: re.findall(r"(?m)^#+ (.*)$", outside_code_blocks(page)) for page in guides}
+    assert [page for page, found in headings.items() if len(found) != len(set(found))] == []
+
+
 def test_index_lists_every_page() -> None:
     assert set(PAGES) - {target for target, _ in links(INDEX)} == {INDEX}
 

@@ -10,6 +10,7 @@ import pytest
 
 from tests.build import REPOSITORY
 from tests.project.manual.markdown import prose
+from tests.project.manual.notes import with_notes
 from tests.public import modules_and_single_names
 
 
@@ -36,6 +37,17 @@ def test_reference_is_up_to_date() -> None:
     ]
     if differences:
         pytest.fail("\n".join([f"docs/reference/ is stale: run `{COMMAND}`", *differences[:40]]), pytrace=False)
+
+
+def test_notes_stay_with_their_entry_or_stop_the_generator() -> None:
+    notes = "<!-- notes -->\n\n### A rare case\n\n<!-- end of notes -->"
+    committed = f"# Page\n\n## a\n\nold\n\n{notes}\n\n## b\n"
+    assert with_notes("# Page\n\n## b\n\n## a\n\nnew\n", committed) == f"# Page\n\n## b\n\n## a\n\nnew\n\n{notes}\n"
+    with pytest.raises(LookupError, match="## a"):
+        with_notes("# Page\n\n## b\n", committed)
+    for end in ("", "<!-- end of notes --> "):
+        with pytest.raises(LookupError, match="a mark"):
+            with_notes("# Page\n\n## a\n", committed.replace("<!-- end of notes -->", end))
 
 
 @pytest.mark.parametrize(

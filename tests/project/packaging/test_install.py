@@ -55,7 +55,7 @@ def install(python: str, package: str, folder: Path, **environment: str) -> Path
 def run_readme_programs(python, folder, **environment):
     (folder / "readme").mkdir()
     programs = re.findall(r"```python\n(.*?)```", (REPOSITORY / "README.md").read_text(), re.DOTALL)
-    assert [bool(run(python, "-c", each, within=folder / "readme", **environment)) for each in programs] == [True, True]
+    assert [bool(run(python, "-c", each, within=folder / "readme", **environment)) for each in programs] == [True] * 3
 
 
 def run_quick_start(python, folder):

@@ -61,9 +61,10 @@ class Unit:
         assert settings["Type"] == "notify"
         # The configuration file is the operator's, and its paths are those of the host.
         config = self._root / "etc/trimaran/trimaran.toml"
-        placed = config.with_suffix(".placed.toml")
-        placed.write_text(self._placed(config.read_text()))
-        command = self._placed(settings["ExecStart"]).replace(str(config), str(placed)).split()
+        command = self._placed(settings["ExecStart"]).split()
+        if (text := self._placed(config.read_text())) != config.read_text():
+            command[command.index(str(config))] = str(placed := config.with_suffix(".placed.toml"))
+            placed.write_text(text)
         listener = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
         address = f"\0trimaran-drill-{os.getpid()}"
         listener.bind(address)
@@ -121,7 +122,7 @@ def main(root: str, *arguments: str) -> None:
         sys.exit(unit.run_once(name))
     assert name == "trimaran", name
     wait = "--no-block" not in arguments
-    if verb == "start":
+    if verb == "start" or (verb == "enable" and "--now" in arguments):
         unit.start(wait=wait)
     elif verb == "stop":
         unit.stop()

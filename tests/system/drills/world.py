@@ -4,6 +4,7 @@ Owns the hosts' directories, ports and processes, and the programs on the PATH o
 change where things are. On a page the hosts have the addresses 10.0.0.1 to 10.0.0.4; `<!-- drill NAME -->` before a
 block makes the block a part of that drill. Each address gets a separate port, as does each host's 127.0.0.1:2379, so a
 member is reachable only where its configuration says. That configuration comes from docs/operating.md.
+ssh and scp go by the last digit of a name, so `db1` is the host m1 too.
 """
 
 from __future__ import annotations
@@ -31,18 +32,19 @@ STILL_OPEN = "the shell is still open"
 _BLOCK = re.compile(r"<!-- drill ([\w-]+) -->\n```sh\n(.*?)```", re.DOTALL)
 
 _SSH = """#!/bin/bash
-host=$1; shift
-root=$WORLD/$host; command=$*
+root=$WORLD/m${1: -1}; shift; command=$*
 for path in /etc/trimaran /var/lib/trimaran /var/backups/trimaran /opt/trimaran; do command=${command//$path/$root$path}; done
 command=${command//\\/mnt\\/trimaran-backup/$WORLD/shared}
 export PATH=$root/bin:$root/opt/trimaran/bin:$PATH
-exec bash -c "$command"
+cd $root/home && exec bash -c "$command"
 """
 _SCP = """#!/bin/bash
-from=$1; to=$2
-[[ $from == m?:* ]] && from=$WORLD/${from%%:*}${from#*:}
-[[ $to == m?:* ]] && to=$WORLD/${to%%:*}${to#*:}
-exec cp "$from" "$to"
+words=()
+for word; do
+  [[ $word =~ ^[^/]*([1-4]):(.*) ]] && word=$WORLD/m${BASH_REMATCH[1]}${BASH_REMATCH[2]:-/home}
+  words+=("$word")
+done
+exec cp "${words[@]}"
 """
 _SYSTEMCTL = """#!/bin/sh
 exec {python} {script} {root} "$@"
@@ -101,7 +103,7 @@ class World:
 
     def _make(self, host: str) -> None:
         root = self.directory / host
-        for path in ("etc/trimaran", "var/lib/trimaran", "var/backups/trimaran"):
+        for path in ("etc/trimaran", "var/lib/trimaran", "var/backups/trimaran", "home"):
             (root / path).mkdir(parents=True)
         # All files here belong to one user, so chown does nothing.
         self._program(root / "bin" / "chown", "#!/bin/sh\n")
@@ -163,14 +165,17 @@ class World:
             text = text.replace(f"10.0.0.{number}:2380", f"127.0.0.1:{peer}")
         return text
 
+    def variables(self) -> dict[str, str]:
+        """With these, a shell reaches the hosts."""
+        return {"PATH": f"{self.directory / 'bin'}:{os.environ['PATH']}", "WORLD": str(self.directory)}
+
     def _environment(self) -> Mapping[str, str]:
         ours = ("ETCD", "TRIMARAN_", "PYTHON", "NOTIFY_")
         kept = {name: value for name, value in os.environ.items() if not name.startswith(ours)}
         endpoints = ",".join(f"http://127.0.0.1:{self.ports[host][0]}" for host in HOSTS[:3])
         return {
             **kept,
-            "PATH": f"{self.directory / 'bin'}:{os.environ['PATH']}",
-            "WORLD": str(self.directory),
+            **self.variables(),
             "PYTHONUNBUFFERED": "1",
             "ETCDCTL_API": "3",
             "ETCDCTL_ENDPOINTS": endpoints,

@@ -42,7 +42,9 @@ _FILE: Final = "forced"
 #: How long the other members have to respond, at least.
 _ASK_S: Final = 3.0
 _LOOPBACK: Final = ("127.0.0.1", "localhost", "::1")
-_ADVICE: Final = "restart without --force-new-cluster, then `member add`"
+_ADVICE: Final = (
+    "restart without --force-new-cluster, then bring the others back (docs/disaster-recovery.md#the-quorum-is-lost)"
+)
 
 
 async def force(resources: Resources, contents: LogContents, machine: Machine, own_id: int) -> LogContents:

@@ -267,7 +267,8 @@ async def _check_not_here_before(
         if roster.cluster != cluster and unrestored == cluster:
             raise ConfigError(
                 f"cluster {roster.cluster:x} was restored from a backup, but its member {own.name} has no data: empty "
-                "its data directory, and restore the same snapshot or --to-index as on the others (docs/disaster-recovery.md)"
+                "its data directory, and restore the same snapshot or --to-index as on the others "
+                "(docs/reference/recovery-by-hand.md)"
             )
 
 

@@ -19,7 +19,7 @@ def renew_or(step: str, error: str) -> str:
     return f"run {RENEW}" if re.search(r"(?i)certificate[ _](has )?expired", error) else step
 
 
-START: Final = by_origin("run MEMBER_FOLDER", "`trimaran serve --config-file FILE`, or its service")
+START: Final = "its service, or with " + by_origin("run MEMBER_FOLDER", "`trimaran serve --config-file FILE`")
 RESTART: Final = f"restart one member at a time with {START}"
 REPLACE: Final = by_origin(
     "replace-member DIR OLD NEW",

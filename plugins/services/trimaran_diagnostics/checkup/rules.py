@@ -1,7 +1,7 @@
 """The checks of `trimaran doctor`: facts in, findings out.
 
 Pure. A check is silent about what the facts lack. Thresholds are those of deploy/chart/monitoring/alerts.yml where it
-has one, and docs/troubleshooting.md lists them. Every next step names a command, in the form that remedies.py describes.
+has one, and docs/reference/commands.md lists them. Every next step names a command, in the form that remedies.py describes.
 """
 
 from __future__ import annotations
@@ -160,7 +160,7 @@ def _repairs(facts: Facts) -> Iterator[Finding]:
         elif each.last.repairs:
             evidence = f"trimaran_repairs_total is {each.last.repairs}"
             step = (
-                "check its disk and memory; state_damaged in its log gives the cause; to leave a faulty host, run "
+                "check its disk and memory; state_damaged in its log gives the cause; to leave a faulty machine, run "
                 f"{REPLACE}"
             )
             yield Finding(Severity.WARNING, f"member {each.name} has repaired damaged data", evidence, step)
@@ -171,8 +171,8 @@ def _down(facts: Facts) -> Iterator[Finding]:
         if each.has_started:
             step = (
                 "read its log: a member that repairs itself at its start (state_damaged) does not respond until it "
-                f"has finished; if it has stopped, start it with {START}; if its data is lost, see "
-                f"docs/disaster-recovery.md#a-member-is-lost and run {REPLACE}"
+                f"has finished; if it has stopped, start it with {START}; if its data or its machine is lost, see "
+                f"docs/server-died.md, which may lead to {REPLACE}"
             )
             if any(other.last.order == "postgresql" for other in facts.members):
                 step = (

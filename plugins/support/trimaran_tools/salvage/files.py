@@ -19,7 +19,7 @@ from trimaran_tools.salvage.report import Report, SalvageError
 
 #: Not zeros, which would pass for the end of a log.
 UNREADABLE: Final = b"\xff"
-FORMAT_ADVICE: Final = "If `format` is lost or damaged, see docs/reference/backup-details.md#a-damaged-format-file"
+FORMAT_ADVICE: Final = "If `format` is lost or damaged, see docs/reference/commands.md#a-damaged-format-file"
 _CHUNK_BYTES: Final = 1 << 20
 _BLOCK_BYTES: Final = 4096
 #: The states that repairs have replaced.

@@ -1,4 +1,4 @@
-"""A program's tests may freeze the time with freezegun, as docs/reference/embedding-details.md describes."""
+"""A program's tests may freeze the time with freezegun, as docs/reference/client.md describes."""
 
 import pytest
 

@@ -217,8 +217,8 @@ def test_invalid_arguments_are_reported(words: list[str], code: int, message: st
     assert (result.exit_code, message in result.stderr) == (code, True), result.output
 
 
-def test_troubleshooting_page_lists_every_check() -> None:
-    page = (REPOSITORY / "docs" / "troubleshooting.md").read_text().partition("\n## Slow")[0]
+def test_reference_lists_every_check() -> None:
+    page = (REPOSITORY / "docs/reference/commands.md").read_text().partition("# The checks\n")[2].partition("\n#")[0]
     assert re.findall(r"^\| `(\w+)` \|", page, re.MULTILINE) == [*CHECKS, "directory"]
 
 

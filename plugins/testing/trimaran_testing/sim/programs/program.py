@@ -41,7 +41,7 @@ NO_CALL: Final = ("", 0)
 RECOVERY_US: Final = 8 * SECOND_US
 #: After its deadline, a call may take this long to report it.
 _REPORT_S: Final = 0.25
-#: docs/reference/client-details.md: a recipe raises at most a second after its timeout,
+#: docs/reference/client.md: a recipe raises at most a second after its timeout,
 #: but gives the cluster three seconds to respond.
 _GRACE_S, _WAIT_DEADLINE_S_MIN = 1.0, 3.0
 #: Longer than closing a client waits for its clean-ups.

@@ -19,7 +19,7 @@ from tests.servers import REPOSITORY, child_environment, free_port
 
 pytestmark = pytest.mark.long
 
-[STORE] = re.findall(r"```py\n(# store.py.*?)```", (REPOSITORY / "docs/embedding.md").read_text(), re.DOTALL)
+[STORE] = re.findall(r"```python\n(# store.py.*?)```", (REPOSITORY / "docs/embedding.md").read_text(), re.DOTALL)
 APP = """
 import os
 from store import store

@@ -19,9 +19,9 @@ from trimaran_testing.sim.violation import Violation
 
 NO_KEY_LEFT: Final = "no key left"
 KEPT: Final = "session kept"
-#: docs/reference/client-details.md: releasing a lock or a lease gives up after this time.
+#: docs/reference/client.md: releasing a lock or a lease gives up after this time.
 RELEASE_S: Final = 5.0
-#: docs/client.md: a lease survives responses that take this share of its TTL.
+#: docs/guarantees.md: a lease survives responses that take this share of its TTL.
 _RESPONSE_PER_TTL_MAX: Final = 2 / 3
 
 

@@ -1,18 +1,16 @@
-"""The docs are correct: runs the `console` blocks of the tutorial at a member, in order, and compares the output."""
+"""Runs the `console` blocks of docs/move-from-etcd.md in order, and compares the output."""
 
 from __future__ import annotations
 
 import re
 import subprocess
 import sys
-from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
 
 from tests.build import PYTHONPATH, REPOSITORY
-from tests.doc_examples import first_lines, shown
 from tests.servers import ETCDCTL_ENV, Server, etcd, free_port, require_tool, running, trimaran
 
 pytestmark = pytest.mark.long
@@ -21,34 +19,6 @@ pytestmark = pytest.mark.long
 _STEP = re.compile(r"<!-- starts (\w+) in (\w+) at 127\.0\.0\.1:(\d+) -->|```console\n(.*?)```", re.DOTALL)
 #: A command that takes longer has failed; normally each takes less than a second.
 _DEADLINE_S = 60
-
-
-@pytest.fixture
-def member(tmp_path: Path) -> Iterator[Server]:
-    require_tool("etcdctl")
-    with running(trimaran(tmp_path / "member")) as server:
-        yield server
-
-
-def test_tutorial_output_is_accurate(member: Server, tmp_path: Path) -> None:
-    """docs/tutorial.md; a command with & at its end keeps running, and the page shows only its first lines."""
-    environment = {"ETCDCTL_API": "3", "ETCDCTL_ENDPOINTS": member.url, "PATH": "/usr/local/bin:/usr/bin:/bin"}
-    commands = shown("tutorial.md")
-    assert len(commands) > 20
-    for command, output in commands:
-        if command.endswith("&"):
-            assert first_lines(command[:-1], len(output), environment, tmp_path) == output
-        else:
-            done = subprocess.run(
-                ["/bin/bash", "-c", command],
-                env=environment,
-                cwd=tmp_path,
-                capture_output=True,
-                text=True,
-                timeout=_DEADLINE_S,
-                check=False,
-            )
-            assert done.stdout.splitlines() == output, f"{command}\n{done.stderr}"
 
 
 def test_migration_page_output_is_accurate(tmp_path: Path) -> None:
@@ -105,10 +75,3 @@ def _run_block(block: str, ports: dict[str, str], folder: Path) -> int:
 
 def _without_seconds(text: str) -> str:
     return re.sub(r"\d+\.\d\d s\b", "some s", text).strip("\n")
-
-
-def test_the_readme_names_its_two_commands() -> None:
-    readme = (REPOSITORY / "README.md").read_text()
-    first_screen = "\n".join(readme.splitlines()[:32])
-    assert "pip install -q . && .venv/bin/trimaran serve\n" in first_screen
-    assert "/pytest -n 3 --dist loadfile @tests/quick.txt\n" in first_screen
