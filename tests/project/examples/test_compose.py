@@ -123,6 +123,8 @@ def test_cluster_recovers_from_one_member_and_from_a_snapshot(tmp_path):
     with reader.cluster():
         assert reader.run("trimaran get key") == ["key", "saved"]
 
+    reader.run("rm -r prod/m2/data prod/m3/data")  # so the key can only come from the salvage
     reader.run(block("salvage prod", RECOVERY))
+    assert (tmp_path / "prod/m2/data/format").exists()
     with reader.cluster():
         assert reader.run("trimaran get key") == ["key", "saved"]

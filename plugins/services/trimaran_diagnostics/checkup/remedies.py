@@ -20,7 +20,7 @@ def renew_or(step: str, error: str) -> str:
 
 
 START: Final = "its service, or with " + by_origin("run MEMBER_FOLDER", "`trimaran serve --config-file FILE`")
-RESTART: Final = f"restart one member at a time with {START}"
+RESTART: Final = f"restart one member at a time, each with {START}"
 REPLACE: Final = by_origin(
     "replace-member DIR OLD NEW",
     "`trimaran member remove MEMBER`, then `trimaran member add NAME --learner --peer-urls URL`",

@@ -99,7 +99,7 @@ def _leader(facts: Facts) -> Iterator[Finding]:
     else:
         evidence += f"; {len(facts.members)} of {len(facts.members) + len(facts.absent)} members responded"
         step = (
-            f"reconnect a majority of the members, or start them with {START}; if they are lost, see "
+            f"reconnect a majority of the members, or start each with {START}; if they are lost, see "
             f"docs/disaster-recovery.md, and if none has survived, run {RESTORE}"
         )
         yield Finding(Severity.CRITICAL, "the cluster has no leader", evidence, step)
@@ -144,7 +144,7 @@ def _comparison(facts: Facts) -> Iterator[Finding]:
     for each in facts.members:
         if each.last.uncompared_s > _UNCOMPARED_S:
             evidence = f"member {each.name} has been trying for {_span(each.last.uncompared_s)}"
-            step = f"members_not_compared in its log names the members: reconnect them, or start them with {START}"
+            step = f"members_not_compared in its log names the members: reconnect them, or start each with {START}"
             yield Finding(Severity.WARNING, "the members' data could not be compared", evidence, step)
 
 
@@ -153,7 +153,7 @@ def _repairs(facts: Facts) -> Iterator[Finding]:
         if each.last.is_repairing:
             step = (
                 "if this lasts, repair_waiting, peer_unreachable or order_not_reached in its log gives the cause; "
-                f"start any stopped members with {START}"
+                f"start each stopped member with {START}"
             )
             summary = f"member {each.name} is repairing damaged data, and serves no requests"
             yield Finding(Severity.WARNING, summary, "trimaran_repairing is 1", step)
