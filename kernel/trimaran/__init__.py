@@ -1,6 +1,24 @@
-"""trimaran: an etcd v3-compatible coordination store, to run as a server or embed in your own program.
+"""Shared keys, locks, work queues and periodic jobs for Python processes, with or without a server.
 
-`import trimaran` alone loads neither trio nor protobuf: the names in `__init__.pyi` are imported on first use.
+>>> import trimaran
+>>> with trimaran.open_store_blocking("data") as store:  # a directory; any number of processes can open it
+...     _ = store.put("greeting", b"hello")
+...     with store.lock("locks/report"):  # one process at a time
+...         print(store.get("greeting").value)
+b'hello'
+
+Where to look next:
+
+    help(trimaran.open_store_blocking)      opening a store; `open_store` is the same for asyncio and trio
+    help(store), help(store.work_queue)     its methods, each with an example
+    help(trimaran.recipes)                  barriers, caches, transactional memory, and the errors of locks and queues
+    help(trimaran.errors)                   the errors of any call
+    help("trimaran_testing.fixtures")       an empty store for each test
+    help("trimaran_django")                 jobs in a Django project
+    help("trimaran.hooks")                  writing a plugin
+
+The same code works with a cluster of servers, which speak etcd's v3 API. `import trimaran` alone is
+quick, because the names here are imported on first use.
 """
 
 from typing import Any as _Any

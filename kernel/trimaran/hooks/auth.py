@@ -239,10 +239,37 @@ class AuthOptions:
 
 @dataclass(frozen=True, slots=True)
 class AuthPlugin:
-    """The declaration of an auth plugin. Openers for kinds that it does not provide are None.
+    """What the hook `trimaran_auth` returns: the plugin's name, and a function for each way in which it identifies users.
 
-    `issues_tokens` is False if its tokens come from elsewhere. Then clients can also sign in with a password: the
-    kernel issues tokens of the plugin `simple` to them, and accepts both.
+    This one takes the user from a client certificate such as "ada@example.org":
+
+    >>> from trimaran.hooks import hookimpl
+    >>> from trimaran.hooks.auth import AuthPlugin
+    >>> class Staff:
+    ...     def identify(self, caller):
+    ...         user, _, domain = caller.common_name.partition("@")
+    ...         return user if domain == "example.org" else None
+    >>> @hookimpl
+    ... def trimaran_auth():
+    ...     return AuthPlugin("staff", "users from certificates", open_callers=lambda options: Staff())
+    >>> trimaran.open_node_blocking(data_dir="data", auth_callers=[trimaran_auth()]).close()
+
+    Each `open_` function takes AuthOptions, and raises AuthError if it cannot work with them. Those
+    that you omit are None.
+
+    Attributes:
+        name: what the flags below select. `summary` is its line in `trimaran plugins`.
+        open_passwords: returns Passwords, which hashes the passwords that trimaran stores
+            (`--auth-passwords`).
+        open_user_passwords: returns UserPasswords, which checks passwords that are kept elsewhere
+            (`--auth-passwords`).
+        open_tokens: returns Tokens, which turns a request's token into a user (`--auth-token`).
+        open_callers: returns Callers, which finds the user of a request without a token
+            (`--auth-callers`).
+        options_type: a dataclass with the plugin's options, which arrive as `options.options`. By
+            default, it has none.
+        issues_tokens: False if its tokens come from elsewhere. Then clients can also sign in with a
+            password: the kernel issues tokens of the plugin `simple` to them, and accepts both.
     """
 
     name: str

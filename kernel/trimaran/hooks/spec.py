@@ -32,7 +32,7 @@ hookimpl = pluggy.HookimplMarker(PROJECT)
 
 @hookspec(firstresult=True)
 def trimaran_storage() -> StoragePlugin:  # type: ignore[empty-body]
-    """Declare a storage plugin (entry-point group `trimaran.storage`). See trimaran.hooks.storage."""
+    """Declare a storage plugin (entry-point group `trimaran.storage`). See trimaran.hooks.storage.StoragePlugin."""
 
 
 @hookspec(firstresult=True)
@@ -47,12 +47,12 @@ def trimaran_frontend() -> FrontendPlugin:  # type: ignore[empty-body]
 
 @hookspec(firstresult=True)
 def trimaran_transport() -> TransportPlugin:  # type: ignore[empty-body]
-    """Declare a peer transport (entry-point group `trimaran.transport`). See trimaran.hooks.transport."""
+    """Declare a peer transport (entry-point group `trimaran.transport`). See trimaran.hooks.transport.TransportPlugin."""
 
 
 @hookspec(firstresult=True)
 def trimaran_auth() -> AuthPlugin:  # type: ignore[empty-body]
-    """Declare an auth plugin (entry-point group `trimaran.auth`). See trimaran.hooks.auth."""
+    """Declare an auth plugin (entry-point group `trimaran.auth`). See trimaran.hooks.auth.AuthPlugin."""
 
 
 @hookspec(firstresult=True)

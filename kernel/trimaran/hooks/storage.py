@@ -322,13 +322,38 @@ class StorageOptions:
 
 @dataclass(frozen=True, slots=True)
 class StoragePlugin:
-    """The declaration of a storage plugin. If it provides only one of the two parts, the other opener is None.
+    """What the hook `trimaran_storage` returns: the plugin's name, and the functions that open its stores.
 
-    `default_log` names the storage plugin for the log if the configuration names none; empty means this plugin itself.
-    `on_disk` is False for a plugin that keeps nothing when the process ends. A store on a server keeps its data: the data
-    directory then has only the member's identity.
-    `state_files` are glob patterns for the state's files and folders in the data directory. A repair moves them away and
-    opens an empty store. Without them, it calls `install` on the damaged one, which must therefore still open.
+    This one reports each opening, and otherwise uses the built-in `sqlite`:
+
+    >>> from trimaran.hooks import hookimpl
+    >>> from trimaran.hooks.loader import Plugins
+    >>> from trimaran.hooks.storage import StorageOptions, StoragePlugin
+    >>> def open_state(options):
+    ...     print("opening the state")
+    ...     return Plugins().storage("sqlite").open_state(StorageOptions(options.data_dir))
+    >>> @hookimpl
+    ... def trimaran_storage():
+    ...     return StoragePlugin("mine", "SQLite, announced", None, open_state, default_log="segments")
+    >>> trimaran.open_node_blocking(data_dir="data", storage=trimaran_storage()).close()
+    opening the state
+
+    For an ordered key-value library, `trimaran_support.ordered.ordered_storage` makes the declaration
+    from four methods.
+
+    Attributes:
+        name: what `--storage` and `--log-storage` select. `summary` is its line in `trimaran plugins`.
+        open_log, open_state: each takes StorageOptions, and returns a LogStore or a StateStore, or
+            raises a StorageError. If the plugin provides only one of the two, the other is None.
+        default_log: the storage plugin for the log if the configuration names none. By default, this
+            plugin itself.
+        on_disk: False for a plugin that keeps nothing when the process ends. A store on a server keeps
+            its data: the data directory then has only the member's identity.
+        options_type: a dataclass with the plugin's options, which arrive as `options.options`. By
+            default, it has none.
+        state_files: glob patterns for the state's files and folders in the data directory. A repair
+            moves them away and opens an empty store. Without them, it calls `install` on the damaged
+            one, which must therefore still open.
     """
 
     name: str

@@ -208,10 +208,39 @@ class PeerKeys:
 
 @dataclass(frozen=True, slots=True)
 class TransportPlugin:
-    """The declaration of a transport plugin. `open` binds the listeners and returns immediately, also where a killed
-    process has left its address behind; `serve` then accepts on them.
+    """What the hook `trimaran_transport` returns: a scheme for peer URLs, and the function that opens its Transport.
 
-    `name` is the scheme of its URLs.
+    This one serves `lan://` URLs over plain TCP:
+
+    >>> from trimaran.hooks import hookimpl
+    >>> from trimaran.hooks.transport import TransportPlugin
+    >>> from trimaran_support.framing import StreamLink
+    >>> from trimaran_support.sockets import SocketTransport
+    >>> def open_lan(options):
+    ...     async def dialed(stream, url, greeting):
+    ...         link = StreamLink(stream, url, options.message_bytes_max)
+    ...         await link.greet(greeting)
+    ...         return link
+    ...     async def accepted(stream, remote):  # raise LinkError here to refuse a peer
+    ...         link = StreamLink(stream, remote, options.message_bytes_max)
+    ...         await link.welcome()
+    ...         return link
+    ...     return SocketTransport(options, "lan", dialed=dialed, accepted=accepted)
+    >>> @hookimpl
+    ... def trimaran_transport():
+    ...     return TransportPlugin("lan", "plain TCP", open_lan)
+    >>> settings = {"transports": [trimaran_transport()], "listen_peer_urls": "lan://127.0.0.1:0"}
+    >>> trimaran.open_node_blocking(data_dir="data", **settings).close()
+
+    Attributes:
+        name: the scheme of its URLs. `summary` is its line in `trimaran plugins`.
+        open: takes TransportOptions, binds the listeners, and returns immediately, also where a killed
+            process has left its address behind. `serve` then accepts on them. It raises TransportError
+            if it cannot listen.
+        options_type: a dataclass with the plugin's options, which arrive as `options.options`. By
+            default, it has none.
+        keys: for a transport whose members have key files, what `trimaran keygen` needs. By default,
+            None.
     """
 
     name: str

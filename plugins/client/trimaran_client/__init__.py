@@ -11,6 +11,7 @@ values_cluster.py      members
 values_maintenance.py  alarms, statuses and hashes
 wire.py                between those and the API's messages
 errors.py              all errors, by their public names
+named.py               a `repr` with the object's name
 kinds.py               detects the wrong kind of client or function
 durations.py           seconds or a timedelta
 wall_clock.py          how far recipes trust the time of day

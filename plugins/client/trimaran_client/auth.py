@@ -19,9 +19,13 @@ class Auth(ServiceCalls):
     # -- enabling and logging in
 
     async def enable(self) -> None:
-        """Check permissions of every request from now on.
+        """Check the permissions of every request from now on.
 
-        Raises RootUserNotExist or RootRoleNotExist without a root user.
+        >>> store.auth.user_add("root", "change-me")
+        >>> store.auth.user_grant_role("root", "root")
+        >>> store.auth.enable()
+
+        Raises RootUserNotExist or RootRoleNotExist unless the user `root` exists, and has the role `root`.
         """
         await self._call("AuthEnable", pb.AuthEnableRequest())
 
@@ -46,9 +50,12 @@ class Auth(ServiceCalls):
     # -- users
 
     async def user_add(self, name: str, password: str | None = None, *, no_password: bool = False) -> None:
-        """Add a user without roles. Raises UserAlreadyExist.
+        """Add a user without roles. Raises UserAlreadyExist if the name is taken.
 
-        With `no_password`, the user logs in by certificate, or with a password that a server plugin verifies.
+        >>> store.auth.user_add("ada", "change-me")
+
+        With `no_password`, the user logs in by certificate, or with a password that a server plugin
+        verifies.
         """
         if (password is None) is not no_password:
             raise ValueError(f"user {name!r}: pass either a password or no_password=True")
@@ -75,6 +82,12 @@ class Auth(ServiceCalls):
         await self._call("UserChangePassword", request)
 
     async def user_grant_role(self, name: str, role: str) -> None:
+        """Give a user the permissions of a role. Raises UserNotFound or RoleNotFound.
+
+        >>> store.auth.user_add("ada", "change-me")
+        >>> store.auth.role_add("app")
+        >>> store.auth.user_grant_role("ada", "app")
+        """
         await self._call("UserGrantRole", pb.AuthUserGrantRoleRequest(user=name, role=role))
 
     async def user_revoke_role(self, name: str, role: str) -> None:
@@ -101,7 +114,14 @@ class Auth(ServiceCalls):
         return tuple(pb.AuthRoleListResponse.FromString(response).roles)
 
     async def role_grant_permission(self, role: str, permission: Permission) -> None:
-        """Set the permission for exactly this key or range. Other permissions stay, even if their ranges overlap."""
+        """Let a role use a key or range.
+
+        >>> store.auth.role_add("app")
+        >>> store.auth.role_grant_permission("app", trimaran.client.Permission.readwrite("app/", prefix=True))
+
+        It replaces the permission for exactly that key or range. Others stay, even if their ranges overlap.
+        Raises RoleNotFound.
+        """
         granted = pb.Permission(
             permType=permission.kind.value,
             key=permission.key,

@@ -26,6 +26,8 @@ from trimaran_client.expiring import ExpiringPuts, checked_ttl
 from trimaran_client.expiring_rpc import ExpiringPut
 from trimaran_client.leasing import HeldLease, grant_lease, revoke_lease
 from trimaran_client.maintenance import Maintenance
+from trimaran_client.named import Named
+from trimaran_client.namespace import unwrapped
 from trimaran_client.requests import (
     Compare,
     Delete,
@@ -65,7 +67,7 @@ from trimaran_client.watching import Watch
 M = TypeVar("M", bound=Message)
 
 
-class BaseClient:
+class BaseClient(Named):
     """The methods of `Client` that the recipes are built from."""
 
     def __init__(self, backend: Backend) -> None:
@@ -74,6 +76,10 @@ class BaseClient:
         self._expiring = ExpiringPuts(backend)
         #: Set on a client that was opened with `await` (opening.py).
         self.closing: Callable[[], Awaitable[None]] | None = None
+
+    def _shown_name(self) -> str | bytes | None:
+        """The prefix, if this is a namespace."""
+        return unwrapped(self.backend, b"")[1] or None
 
     async def aclose(self) -> None:
         """Close a client that was opened with `await`. `async with` closes its client at the end of the block."""
@@ -86,17 +92,30 @@ class BaseClient:
 
     @property
     def cluster(self) -> Cluster:
-        """List, add, remove and change the members of the cluster."""
+        """The calls that list, add, remove and change the members of the cluster.
+
+        >>> [member.name for member in store.cluster.members()]
+        ['default']
+        """
         return Cluster(self.backend)
 
     @property
     def maintenance(self) -> Maintenance:
-        """Alarms, status, snapshots, defragmentation."""
+        """The calls for a member's status, alarms, snapshots and defragmentation.
+
+        >>> store.maintenance.status().errors
+        ()
+        """
         return Maintenance(self.backend)
 
     @property
     def auth(self) -> Auth:
-        """Users, roles and permissions."""
+        """The calls that manage users, roles and permissions.
+
+        >>> store.auth.user_add("ada", "change-me")
+        >>> store.auth.user_list()
+        ('ada',)
+        """
         return Auth(self.backend)
 
     # -- reads
@@ -104,7 +123,23 @@ class BaseClient:
     async def get(
         self, key: KeyLike, *, revision: int = 0, serializable: bool = False, at: TimeLike | None = None
     ) -> KeyValue | None:
-        """Read one key: the newest version, or that at `revision` or at the time `at`. None if it does not exist."""
+        """Read one key. Returns its KeyValue, or None if the key does not exist.
+
+        >>> _ = store.put("greeting", b"hello")
+        >>> store.get("greeting").value
+        b'hello'
+        >>> store.get("missing") is None
+        True
+
+        Args:
+            key: text, which is encoded as UTF-8, or bytes.
+            revision: read the key as it was at this revision. The default, 0, means now.
+            serializable: ask only one member. That works without a majority, but the value may be old.
+            at: read the key as it was at this time, such as "10m" for ten minutes ago. See `revision_at`.
+
+        Raises Compacted if that past has been discarded, and FutureRev for a revision that does not exist
+        yet.
+        """
         if not revision and not serializable and at is None:
             return await self.backend.get(encode_key(key))
         page = await self._range_at(Get(key, revision=revision, serializable=serializable), at)
@@ -124,7 +159,14 @@ class BaseClient:
         serializable: bool = False,
         at: TimeLike | None = None,
     ) -> RangePage:
-        """Read the keys in [start, end). With `end` None, read from `start` to the last key."""
+        """Read the keys from `start` up to, but not including, `end`. With `end` None, read to the last key.
+
+        >>> _ = store.put("a", b"1"), store.put("b", b"2"), store.put("c", b"3")
+        >>> [kv.name for kv in store.get_range("a", "c")]
+        ['a', 'b']
+
+        The other arguments, the result and the errors are those of `get_prefix`.
+        """
         low, high = range_bounds(start, end)
         request = Get(
             low, high, limit, revision, sort_by, order, serializable, keys_only=keys_only, count_only=count_only
@@ -144,7 +186,27 @@ class BaseClient:
         serializable: bool = False,
         at: TimeLike | None = None,
     ) -> RangePage:
-        """Read all keys that start with `prefix`."""
+        """Read all keys that start with `prefix`, in one response. For very many keys, use `scan`.
+
+        >>> _ = store.put("users/ada", b"London"), store.put("users/grace", b"New York")
+        >>> [(kv.name, kv.value) for kv in store.get_prefix("users/")]
+        [('users/ada', b'London'), ('users/grace', b'New York')]
+        >>> store.get_prefix("users/", count_only=True).count
+        2
+
+        Args:
+            prefix: "" means every key.
+            limit: return at most this many keys. The default, 0, means all.
+            sort_by: "key" (the default), "version", "create_revision", "mod_revision" or "value".
+            order: "ascend" (the default) or "descend".
+            keys_only: leave out the values.
+            count_only: return no keys, but only the result's `count`.
+            revision: as for `get`.
+            serializable: as for `get`.
+            at: as for `get`.
+
+        Returns a RangePage, which iterates over KeyValues. Raises the errors of `get`.
+        """
         low, high = prefix_bounds(prefix)
         request = Get(
             low, high, limit, revision, sort_by, order, serializable, keys_only=keys_only, count_only=count_only
@@ -160,12 +222,27 @@ class BaseClient:
             return await self.backend.range(replace(request, revision=await self.revision_at(at)))
 
     def scan(self, prefix: KeyLike, *, page_size: int = 1_000, revision: int = 0) -> Scan:
-        """Iterate over all keys that start with `prefix`: `async for kv in client.scan("p/")`. Raises Compacted."""
+        """Iterate over any number of keys that start with `prefix`, reading `page_size` of them at a time.
+
+        >>> _ = store.put("users/ada", b"London"), store.put("users/grace", b"New York")
+        >>> for kv in store.scan("users/"):
+        ...     print(kv.name, kv.value)
+        users/ada b'London'
+        users/grace b'New York'
+
+        With an async store, use `async for`. All pages show one `revision`, by default that of the first
+        page. The loop raises Compacted if that revision is discarded before it ends.
+        """
         low, high = prefix_bounds(prefix)
         return Scan(self.backend, low, high, page_size, revision)
 
     async def request(self, request: Get) -> RangePage:
-        """Read with any option that `Get` has."""
+        """Read with any option that `Get` has, such as its filters on revisions.
+
+        >>> old, new = store.put("a", b"1"), store.put("b", b"2")
+        >>> [kv.name for kv in store.request(trimaran.Get("a", "z", min_mod_revision=new.revision))]
+        ['b']
+        """
         return await self.backend.range(request)
 
     # -- writes
@@ -173,10 +250,23 @@ class BaseClient:
     async def put(
         self, key: KeyLike, value: bytes, *, lease: int = 0, prev_kv: bool = False, ttl_s: int | timedelta | None = None
     ) -> PutResult:
-        """Store `value` under `key`.
+        """Store `value` under `key`, replacing any earlier value. It is on disk when this returns.
 
-        With `ttl_s`, the key gets a new lease, and is deleted after that many seconds unless it is put again.
-        The lease that an earlier put with `ttl_s` gave the key is revoked, unless it has other keys.
+        >>> store.put("greeting", b"hello")
+        PutResult(revision=2, prev_kv=None)
+        >>> _ = store.put("codes/ada", b"4711", ttl_s=300)  # deleted after five minutes
+
+        Args:
+            key: text, which is encoded as UTF-8, or bytes.
+            value: bytes. For text or objects, use `typed`.
+            lease: the ID of a lease, with whose end the key is deleted. The default, 0, means none.
+            prev_kv: return the replaced KeyValue in the result.
+            ttl_s: delete the key after this many whole seconds. A later put replaces the expiry, and
+                without `ttl_s` removes it. The key gets a lease of its own, and the one from an earlier
+                `ttl_s` is revoked, unless it has other keys.
+
+        Raises TypeError if `value` is not bytes, LeaseNotFound if the lease has ended, and NoSpace if the
+        store is full. After ConnectionLost or DeadlineExceeded, the write may have been applied.
         """
         if ttl_s is None:
             return await self.backend.put(Put(key, value, lease, prev_kv))
@@ -186,39 +276,97 @@ class BaseClient:
     async def put_if_missing(
         self, key: KeyLike, value: bytes, *, lease: int = 0, ttl_s: int | timedelta | None = None
     ) -> bool:
-        """Store `value` unless `key` exists, and return whether it was written. An existing key keeps its TTL."""
+        """Store `value` unless `key` exists, and return whether it was written. Of several callers, one succeeds.
+
+        >>> store.put_if_missing("seats/1A", b"ada")
+        True
+        >>> store.put_if_missing("seats/1A", b"grace")
+        False
+
+        The arguments and errors are those of `put`. An existing key keeps its expiry.
+        """
         if ttl_s is None:
             return (await self.backend.txn(creation(Put(key, value, lease)))).succeeded
         _, is_written = await self._expiring.put(ExpiringPut(Put(key, value), checked_ttl(ttl_s, lease), True))
         return is_written
 
     async def increment(self, key: KeyLike, by: int = 1, *, ttl_s: int | timedelta | None = None) -> int:
-        """Atomically add `by` to a counter, and return its new value. The key keeps its lease.
+        """Atomically add `by` to a counter, and return its new value. A missing key counts as 0.
 
-        The value is a decimal integer, and a missing key counts as 0. Raises ValueError for any other value.
-        `ttl_s` applies only if this call creates the key, so later increments do not extend it.
+        >>> store.increment("visits"), store.increment("visits", 10)
+        (1, 11)
+        >>> store.increment("rate/ada", ttl_s=60) <= 100  # at most 100 requests a minute
+        True
+
+        Args:
+            key: the counter's key.
+            by: the amount, 1 by default. It may be negative.
+            ttl_s: if this call creates the key, delete it after that many seconds. Later increments keep
+                the key's expiry or lease.
+
+        The value is stored as a decimal integer. Raises ValueError if the key has any other value.
         """
         self._counters = self._counters or Counters(self.backend, self._expiring)
         with one_call(self.backend, "increment"):
             return await self._counters.increment(encode_key(key), by, ttl_s)
 
     async def delete(self, key: KeyLike, *, prev_kv: bool = False) -> DeleteResult:
-        """Delete one key; `deleted` is 0 if it did not exist."""
+        """Delete one key. The result's `deleted` is 1, or 0 if the key did not exist.
+
+        >>> _ = store.put("greeting", b"hello")
+        >>> store.delete("greeting").deleted, store.delete("greeting").deleted
+        (1, 0)
+
+        With `prev_kv`, the result's `prev_kvs` has what was deleted.
+        """
         return await self.backend.delete(Delete(key, None, prev_kv))
 
     async def delete_range(self, start: KeyLike, end: KeyLike | None, *, prev_kv: bool = False) -> DeleteResult:
-        """Delete the keys in [start, end). With `end` None, delete from `start` to the last key."""
+        """Delete the keys from `start` up to, but not including, `end`. With `end` None, delete to the last key.
+
+        >>> _ = store.put("a", b"1"), store.put("b", b"2"), store.put("c", b"3")
+        >>> store.delete_range("a", "c").deleted
+        2
+
+        With `prev_kv`, the result's `prev_kvs` has what was deleted.
+        """
         low, high = range_bounds(start, end)
         return await self.backend.delete(Delete(low, high, prev_kv))
 
     async def delete_prefix(self, prefix: KeyLike, *, prev_kv: bool = False) -> DeleteResult:
-        """Delete all keys that start with `prefix`."""
+        """Atomically delete all keys that start with `prefix`. The prefix "" deletes every key.
+
+        >>> _ = store.put("tmp/a", b"1"), store.put("tmp/b", b"2")
+        >>> store.delete_prefix("tmp/").deleted
+        2
+
+        With `prev_kv`, the result's `prev_kvs` has what was deleted.
+        """
         return await self.backend.delete(Delete.prefix(prefix, prev_kv=prev_kv))
 
     async def txn(
         self, *, compare: Sequence[Compare] = (), success: Sequence[Op] = (), failure: Sequence[Op] = ()
     ) -> TxnResult:
-        """Atomically run `success` if all comparisons are true, else `failure`. The result is true on success."""
+        """Run a transaction, which is an atomic "if this, then that".
+
+        >>> from trimaran import Key, Put
+        >>> _ = store.put("stock/lamp", b"1")
+        >>> in_stock, sale = [Key("stock/lamp").value == b"1"], [Put("stock/lamp", b"0"), Put("sold/lamp", b"1")]
+        >>> store.txn(compare=in_stock, success=sale).succeeded
+        True
+        >>> store.txn(compare=in_stock, success=sale).succeeded
+        False
+
+        Args:
+            compare: conditions, which are made with `Key`, or a lock's `held`. If there are none, `success`
+                runs.
+            success: the operations to run if all conditions hold: `Put`, `Get`, `Delete` or `Txn`.
+            failure: the operations to run otherwise. By default, there are none.
+
+        The result is true if `success` has run, and its `results` has one item for each operation. Raises
+        DuplicateKey if one branch writes a key twice, TooManyOps above the store's limit of 128 operations,
+        and the errors of `put`.
+        """
         return await self.backend.txn(Txn(tuple(compare), tuple(success), tuple(failure)))
 
     @overload
@@ -230,36 +378,75 @@ class BaseClient:
     @overload
     async def do(self, op: Txn) -> TxnResult: ...
     async def do(self, op: Op) -> OpResult:
-        """Run one operation: a Put, Get, Delete or Txn."""
+        """Run one operation, a Put, Get, Delete or Txn, and return its result.
+
+        >>> store.do(trimaran.Put("greeting", b"hello")).revision
+        2
+        """
         return await self.backend.do(op)
 
     async def compact(self, revision: int, *, physical: bool = False) -> int:
-        """Delete the history before `revision`. With `physical`, wait until its disk space is reclaimed."""
+        """Discard the history before `revision`, to free space. The current keys are not affected.
+
+        >>> old, new = store.put("price", b"3"), store.put("price", b"5")
+        >>> _ = store.compact(new.revision)
+        >>> store.get("price", revision=old.revision)
+        Traceback (most recent call last):
+        trimaran.api.errors.Compacted: etcdserver: mvcc: required revision has been compacted
+
+        With `physical`, it waits until the disk space is reclaimed. Raises Compacted if that history is
+        already gone, and FutureRev for a revision that does not exist yet.
+        """
         return await self.backend.compact(revision, physical=physical)
 
     # -- the past
 
     async def revision_at(self, time: TimeLike) -> int:
-        """Find the last revision before a time: text such as "10m" or "2026-03-14T09:26:53Z", a datetime, or an age.
+        """Find the last revision before a time.
 
-        Times are rounded down to the second. Ages count from the member's clock. Raises HistoryCompacted,
-        TimesUnavailable, FutureRev, or ValueError for invalid text.
+        >>> from datetime import timedelta
+        >>> _ = store.put("price", b"3")
+        >>> store.revision_at(timedelta(0)) <= store.get("price").mod_revision
+        True
+
+        Args:
+            time: text such as "10m" or "2026-03-14T09:26:53Z", a datetime, or a timedelta as an age. Times
+                are rounded down to the second. Ages count from the member's clock.
+
+        Raises HistoryCompacted, TimesUnavailable, FutureRev, or ValueError for invalid text.
         """
         return await times.revision_at(self.backend, time)
 
     async def time_of(self, revision: int) -> datetime | None:
         """Find the second in which a revision was made, in UTC; None if it was not recorded.
 
-        Raises HistoryCompacted, TimesUnavailable, FutureRev.
+        >>> revision = store.put("price", b"3").revision
+        >>> store.time_of(revision).tzname()
+        'UTC'
+
+        Raises HistoryCompacted, TimesUnavailable or FutureRev.
         """
         return await times.time_of(self.backend, revision)
 
     def history(
         self, key: KeyLike, *, prefix: bool = False, since: TimeLike | None = None, start_revision: int = 0
     ) -> History:
-        """Read the changes of a key or prefix: `async with client.history("k") as history: async for change in history:`.
+        """Read the past changes of a key, oldest first. Each has a `revision`, its `time`, and its `events`.
 
-        It begins with the oldest retained revision, unless `since` or `start_revision` is given. Raises HistoryCompacted.
+        >>> _ = store.put("price", b"3"), store.put("price", b"5")
+        >>> with store.history("price") as changes:
+        ...     [event.kv.value for change in changes for event in change.events]
+        [b'3', b'5']
+
+        With an async store, use `async with` and `async for`.
+
+        Args:
+            key: the key, or with `prefix`, the beginning of the keys.
+            prefix: treat `key` as a prefix.
+            since: begin at this time; see `revision_at`.
+            start_revision: begin at this revision. By default, it begins with the oldest that the store has kept.
+
+        Raises HistoryCompacted if that start has been discarded.
         """
         keys = _key_or_prefix(key, prefix)
         return History(self.backend, keys.start, keys.end or None, since, start_revision)
@@ -277,13 +464,31 @@ class BaseClient:
         seen_revision: int = 0,
         on_progress: Callable[[int], None] | None = None,
     ) -> Revert:
-        """Undo changes of a key or prefix: `async with client.revert("k", to="10m") as revert: await revert.apply()`.
+        """Undo the changes of a key or prefix. The block gives a preview, and nothing changes until you call `apply`.
 
-        The keys become what they were at the time `to` or at `to_revision`, or what `source` has, in key order.
-        `deleted_only` only restores missing keys. A key whose lease has ended is skipped, or with `without_lease` is
-        put without one; all leases of `source` count as ended. `on_progress` gets the number of keys compared for the
-        preview. To finish an interrupted revert, pass its `seen_revision`: keys that have changed after that are
-        skipped. Raises HistoryCompacted.
+        >>> good = store.put("flags/beta", b"on").revision
+        >>> _ = store.delete_prefix("flags/")  # the mistake
+        >>> with store.revert("flags/", prefix=True, to_revision=good) as revert:
+        ...     _ = revert.apply()
+        >>> store.get("flags/beta").value
+        b'on'
+
+        With an async store, use `async with`.
+
+        Args:
+            key: the key, or with `prefix`, the beginning of the keys.
+            prefix: treat `key` as a prefix.
+            to: go back to this time, such as "10m". Pass this, `to_revision` or `source`.
+            to_revision: go back to this revision.
+            source: make the keys what these KeyValues are, which must be in key order.
+            deleted_only: only restore missing keys.
+            without_lease: put a key whose lease has ended without one. By default, it is skipped. All
+                leases of `source` count as ended.
+            seen_revision: to finish an interrupted revert, pass its `seen_revision`. Keys that have changed
+                after that are skipped.
+            on_progress: called with the number of keys that have been compared for the preview.
+
+        Raises HistoryCompacted if that past has been discarded.
         """
         request = RevertRequest(
             _key_or_prefix(key, prefix), to, to_revision, source, deleted_only, without_lease, seen_revision
@@ -302,9 +507,28 @@ class BaseClient:
         puts: bool = True,
         deletes: bool = True,
     ) -> Watch:
-        r"""Watch one key: `async with client.watch("k") as watch: async for event in watch: ...`.
+        """Follow the changes of one key during a block, whichever process makes them.
 
-        Raises EmptyKey: a server would watch the key b"\0" instead.
+        >>> with store.watch("greeting") as watch:
+        ...     _ = store.put("greeting", b"hello")
+        ...     for event in watch:  # waits for the next change
+        ...         print(event.kind.value, event.kv.value)
+        ...         break
+        put b'hello'
+
+        In a blocking store, `watch.next(timeout_s=5)` waits for one event. With an async store, use
+        `async with` and `async for`.
+
+        Args:
+            key: the key, which need not exist yet.
+            start_revision: begin with the changes of this revision. The default, 0, means from now on.
+            prev_kv: give each event the key's previous value.
+            progress_notify: have the server report its revision now and then, as a batch without events.
+            puts: if False, leave out the events of puts.
+            deletes: if False, leave out the events of deletions.
+
+        A watch resumes after a lost connection, without missing an event. The loop raises WatchCompacted if
+        changes that it needs have been discarded: then read the key again. An empty key raises EmptyKey.
         """
         if not encode_key(key):
             raise EmptyKey
@@ -321,7 +545,16 @@ class BaseClient:
         puts: bool = True,
         deletes: bool = True,
     ) -> Watch:
-        """Watch the keys in [start, end). The options are those of `watch`."""
+        """Follow the changes of the keys from `start` up to, but not including, `end`. With `end` None, to the last key.
+
+        >>> with store.watch_range("a", "c") as watch:
+        ...     _ = store.put("x", b"1"), store.put("b", b"2")
+        ...     watch.next().kv.name
+        'b'
+
+        With an async store, use `async with` and `async for`. The other arguments and the errors are those
+        of `watch`.
+        """
         low, high = range_bounds(start, end)
         return Watch(self.backend, WatchFrom(low, high, start_revision, prev_kv, progress_notify, puts, deletes))
 
@@ -335,52 +568,129 @@ class BaseClient:
         puts: bool = True,
         deletes: bool = True,
     ) -> Watch:
-        """Watch all keys that start with `prefix`. The options are those of `watch`."""
+        """Follow the changes of all keys that start with `prefix`.
+
+        >>> jobs = store.get_prefix("jobs/")
+        >>> _ = store.put("jobs/1", b"queued")  # between the read and the watch
+        >>> with store.watch_prefix("jobs/", start_revision=jobs.revision + 1) as watch:
+        ...     watch.next().kv.name
+        'jobs/1'
+
+        With an async store, use `async with` and `async for`. The other arguments and the errors are those
+        of `watch`.
+        """
         low, high = prefix_bounds(prefix)
         return Watch(self.backend, WatchFrom(low, high, start_revision, prev_kv, progress_notify, puts, deletes))
 
     # -- leases
 
     def lease(self, ttl_s: int | timedelta, *, lease_id: int = 0, revoke: bool = True) -> HeldLease:
-        """Hold a lease during a block: `async with client.lease(10) as lease: put(..., lease=lease.id)`.
+        """Hold a lease during a block. Keys that you put with it are deleted when the block ends, or the process dies.
 
-        Exiting the block revokes the lease. If `revoke` is False, the lease is left to expire.
+        >>> with store.lease(ttl_s=10) as lease:  # renewed in the background
+        ...     _ = store.put("workers/ada", b"here", lease=lease.id)
+        >>> store.get("workers/ada") is None
+        True
+
+        With an async store, use `async with`.
+
+        Args:
+            ttl_s: the lease ends if it is not renewed for this many whole seconds. `lease.lost` is then
+                true.
+            lease_id: the new lease's ID. By default, a random one is chosen.
+            revoke: if False, the lease is left to expire after the block, instead of ending with it.
+
+        Entering raises LeaseExists if `lease_id` is in use.
         """
         return HeldLease(self.backend, ttl_s, lease_id, revoke=revoke)
 
     async def lease_grant(self, ttl_s: int | timedelta, *, lease_id: int = 0) -> LeaseGrant:
-        """Create a lease that is not renewed automatically. With `lease_id` 0, the server chooses the id."""
+        """Create a lease that ends after `ttl_s` whole seconds, unless you call `lease_renew`. `lease` does that for you.
+
+        >>> lease = store.lease_grant(60)
+        >>> _ = store.put("offers/1", b"tea", lease=lease.id), store.put("offers/2", b"cake", lease=lease.id)
+
+        By default, a random ID is chosen. Raises LeaseExists if `lease_id` is in use.
+        """
         return await grant_lease(self.backend, whole_seconds(ttl_s), lease_id)
 
     async def lease_revoke(self, lease_id: int) -> None:
-        """End the lease, which deletes its keys. The request is sent even if the call is cancelled."""
+        """End a lease now, which deletes its keys.
+
+        >>> lease = store.lease_grant(60)
+        >>> _ = store.put("offers/1", b"tea", lease=lease.id)
+        >>> store.lease_revoke(lease.id)
+        >>> store.get("offers/1") is None
+        True
+
+        The request is sent even if the call is cancelled. Raises LeaseNotFound if the lease has already
+        ended.
+        """
         await revoke_lease(self.backend, lease_id)
 
     async def lease_renew(self, lease_id: int) -> int:
-        """Renew the lease once; returns its remaining seconds. Raises LeaseNotFound."""
+        """Give a lease its whole TTL again, and return that in seconds.
+
+        >>> store.lease_renew(store.lease_grant(60).id)
+        60
+
+        Raises LeaseNotFound if the lease has ended.
+        """
         return await self.backend.lease_renew(lease_id)
 
     async def lease_time_to_live(self, lease_id: int, *, keys: bool = False) -> LeaseInfo:
-        """Read a lease's remaining time, and with `keys`, the keys that use it."""
+        """Read a lease's remaining time, and with `keys`, the keys that use it.
+
+        >>> _ = store.put("codes/ada", b"4711", ttl_s=300)
+        >>> lease = store.lease_time_to_live(store.get("codes/ada").lease, keys=True)
+        >>> 0 < lease.ttl_s <= 300, lease.keys
+        (True, (b'codes/ada',))
+
+        If the lease has ended, the result's `exists` is false.
+        """
         return await self.backend.lease_time_to_live(lease_id, keys=keys)
 
     async def leases(self) -> tuple[int, ...]:
-        """List the IDs of all leases."""
+        """List the IDs of all leases in the store.
+
+        >>> lease = store.lease_grant(60)
+        >>> store.leases() == (lease.id,)
+        True
+        """
         return await self.backend.leases()
 
     # -- services
 
     async def call(self, path: str, request: Message, response: type[M], *, endpoint: str | None = None) -> M:
-        """Call any unary RPC, such as a services plugin's: `await client.call("/example.Counter/Add", request, Count)`.
+        """Call any unary RPC by its path, such as a services plugin's.
 
-        Unknown RPCs count as writes, and are not retried if they may have been applied. `endpoint` selects the member.
+        >>> from trimaran.api.messages import StatusRequest, StatusResponse
+        >>> store.call("/etcdserverpb.Maintenance/Status", StatusRequest(), StatusResponse).isLearner
+        False
+
+        Args:
+            path: "/PACKAGE.SERVICE/METHOD".
+            request: the protobuf message to send.
+            response: the class of the message that comes back.
+            endpoint: the member to ask. By default, any.
+
+        Unknown RPCs count as writes, and are not retried if they may have been applied. Raises an ApiError
+        with the RPC's status.
         """
         return response.FromString(await self.backend.call(path, request.SerializeToString(), endpoint=endpoint))
 
     def call_stream(
         self, path: str, request: Message, response: type[M], *, endpoint: str | None = None
     ) -> Responses[M]:
-        """Call a server-streaming RPC: `async with client.call_stream(...) as responses: async for each in responses:`."""
+        """Call a server-streaming RPC, and read its responses during a block. The arguments are those of `call`.
+
+        >>> from trimaran.api.messages import SnapshotRequest, SnapshotResponse
+        >>> with store.call_stream("/etcdserverpb.Maintenance/Snapshot", SnapshotRequest(), SnapshotResponse) as responses:
+        ...     sum(len(each.blob) for each in responses) > 0
+        True
+
+        With an async store, use `async with` and `async for`.
+        """
         return Responses(self.backend, path, request.SerializeToString(), response, endpoint)
 
 

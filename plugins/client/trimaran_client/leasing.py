@@ -20,6 +20,7 @@ from trimaran_client.detached import clean_up, cleaning_up, detached, start_clea
 from trimaran_client.durations import whole_seconds
 from trimaran_client.lease_expiry import TimedGrant
 from trimaran_client.lifetime import Lifetime
+from trimaran_client.named import Named
 from trimaran_client.outage import until_known
 from trimaran_client.requests import checked_lease
 from trimaran_client.system import SYSTEM
@@ -61,7 +62,7 @@ async def revoke_lease(backend: Backend, lease_id: int) -> None:
     await clean_up(backend, f"revoking lease {lease_id:x}", revoke, timeout_s=inf, subject=lease_id)
 
 
-class HeldLease:
+class HeldLease(Named):
     """A lease that is renewed during its block, and revoked at the end, which deletes all its keys.
 
     Pass `id` to puts. If another client revokes the lease, this is noticed at the next renewal, within a third of the
@@ -81,6 +82,9 @@ class HeldLease:
         self._lifetime = Lifetime("lease", "client.lease(ttl_s=...)")
         self._grant: LeaseGrant | None = None
         self._hold: LeaseHold | None = None
+
+    def _shown_name(self) -> str | None:
+        return None if self._grant is None else f"{self._grant.id:x}"
 
     async def __aenter__(self) -> HeldLease:
         with self._lifetime.opening(), one_call(self._backend, "obtaining a lease"):

@@ -48,7 +48,14 @@ def range_bounds(start: KeyLike, end: KeyLike | None) -> KeyRange:
 
 
 class Put(NamedTuple):
-    """Write a key. `keep_value` and `keep_lease` keep the current value or lease; the key must then exist."""
+    """The operation that writes a key, for `store.txn` or `job.ack`.
+
+    >>> store.txn(success=[trimaran.Put("a", b"1"), trimaran.Put("b", b"2")]).succeeded
+    True
+
+    `lease` and `prev_kv` are as for `store.put`. `keep_value` and `keep_lease` keep the current value
+    or lease; the key must then exist.
+    """
 
     # A NamedTuple, because one is created for each put, and a frozen dataclass takes five times as long.
 
@@ -62,10 +69,18 @@ class Put(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Get:
-    """Read keys. `revision` 0 means the newest. A `serializable` read may return stale data.
+    """The operation that reads a key, or the keys from `key` up to `end`, for `store.txn`.
 
-    With `response_bytes_max`, a remote client discards a larger response unread, and raises an ApiError with the code
-    RESOURCE_EXHAUSTED. It has no effect in a transaction or on an embedded node.
+    >>> _ = store.put("a", b"1")
+    >>> [page] = store.txn(success=[trimaran.Get("a")]).results
+    >>> page.kvs[0].value
+    b'1'
+
+    Most fields are arguments of `store.get_prefix`. Those that begin with `min_` and `max_` filter the
+    keys; 0 means no filter.
+
+    With `response_bytes_max`, a remote client discards a larger response unread, and raises an ApiError
+    with the code RESOURCE_EXHAUSTED. It has no effect in a transaction or on an embedded node.
     """
 
     key: KeyLike
@@ -91,6 +106,12 @@ class Get:
 
 @dataclass(frozen=True, slots=True)
 class Delete:
+    """The operation that deletes a key, or the keys from `key` up to `end`, for `store.txn`.
+
+    >>> store.txn(success=[trimaran.Delete("a"), trimaran.Delete.prefix("tmp/")]).succeeded
+    True
+    """
+
     key: KeyLike
     end: KeyLike | None = None
     prev_kv: bool = False
@@ -195,7 +216,17 @@ class Value:
 
 @dataclass(frozen=True, slots=True)
 class Key:
-    """A key in comparisons: `Key("a").version == 0`, `Key.prefix("jobs/").mod_revision < 90`."""
+    """A key in the conditions of `store.txn`.
+
+    >>> from trimaran import Key
+    >>> written = store.put("price", b"3")
+    >>> store.txn(compare=[Key("price").mod_revision == written.revision, Key("sale").missing]).succeeded
+    True
+
+    Compare `value`, `version`, `create_revision`, `mod_revision` or `lease` with `==`, `!=`, `<` or
+    `>`. `exists` and `missing` are conditions already. A condition on `Key.prefix("jobs/")` must hold
+    for every key under that prefix.
+    """
 
     key: KeyLike
     end: KeyLike | None = None
@@ -235,7 +266,13 @@ class Key:
 
 @dataclass(frozen=True, slots=True)
 class Txn:
-    """Run `success` if all comparisons are true, else `failure`, at one revision. Can be nested."""
+    """A transaction inside another. The fields are the arguments of `store.txn`.
+
+    >>> from trimaran import Key, Put, Txn
+    >>> default = Txn(compare=(Key("colour").missing,), success=(Put("colour", b"blue"),))
+    >>> store.txn(success=[Put("size", b"9"), default]).results[1].succeeded
+    True
+    """
 
     compare: tuple[Compare, ...] = ()
     success: tuple[Op, ...] = ()

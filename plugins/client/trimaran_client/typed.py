@@ -56,37 +56,67 @@ class TypedWatch(Generic[V]):
 
 
 class CodecView(Generic[V]):
-    """Reads, writes and watches decoded values. Errors of the codec are not caught."""
+    """A view of a store that reads and writes objects instead of bytes. `store.typed` makes one.
+
+    Its methods are the store's, with the same arguments. Errors of the codec, such as a ValueError, are not caught.
+    """
 
     def __init__(self, client: BaseClient, codec: Codec[V] | type[V]) -> None:
         self._client = client
         self._codec: Codec[V] = codec_of(codec)
 
     async def get(self, key: KeyLike) -> V | None:
+        """Read one key's value, or None if the key does not exist. Raises ValueError if it does not fit the type.
+
+        >>> _ = store.put("workers", b"8")
+        >>> store.typed(int).get("workers")
+        8
+        """
         kv = await self._client.get(key)
         return None if kv is None else decoded(self._codec, kv)
 
     async def get_prefix(self, prefix: KeyLike) -> dict[bytes, V]:
+        """Read the values of all keys that start with `prefix`, as a dict whose keys are bytes.
+
+        >>> _ = store.put("stock/lamp", b"3")
+        >>> store.typed(int).get_prefix("stock/")
+        {b'stock/lamp': 3}
+        """
         page = await self._client.get_prefix(prefix)
         return {kv.key: decoded(self._codec, kv) for kv in page}
 
     async def put(self, key: KeyLike, value: V, *, lease: int = 0, ttl_s: int | timedelta | None = None) -> PutResult:
+        """Store an object. `lease` and `ttl_s` are as for the store's `put`.
+
+        >>> _ = store.typed(list[int]).put("ports", [80, 443])
+        >>> store.get("ports").value
+        b'[80,443]'
+        """
         return await self._client.put(key, self._codec.encode(value), lease=lease, ttl_s=ttl_s)
 
     async def put_if_missing(
         self, key: KeyLike, value: V, *, lease: int = 0, ttl_s: int | timedelta | None = None
     ) -> bool:
-        """Same as Client.put_if_missing."""
+        """Store an object unless `key` exists, and return whether it was written.
+
+        >>> store.typed(str).put_if_missing("seats/1A", "ada")
+        True
+        """
         return await self._client.put_if_missing(key, self._codec.encode(value), lease=lease, ttl_s=ttl_s)
 
     async def increment(self, key: KeyLike, by: int = 1, *, ttl_s: int | timedelta | None = None) -> int:
-        """Same as Client.increment. The codec is not used: a counter is a decimal integer, which is also valid JSON."""
+        """Like the store's `increment`. The codec is not used: a counter is a decimal integer, which is also valid JSON."""
         return await self._client.increment(key, by, ttl_s=ttl_s)
 
     async def compare_and_set(self, key: KeyLike, expected: V | None, value: V) -> bool:
-        """Write `value` if the key's value equals `expected`; None stands for a missing key. Returns whether it did.
+        """Write `value` only if the key's value equals `expected`, and return whether it did. None stands for a missing key.
 
-        It compares decoded values, so the formatting of the stored one does not matter. The key keeps its lease.
+        >>> states = store.typed(str)
+        >>> states.compare_and_set("order/7", None, "paid"), states.compare_and_set("order/7", "new", "cancelled")
+        (True, False)
+
+        It compares decoded values, so the formatting of the stored one does not matter. The key keeps its
+        lease.
         """
         data = self._codec.encode(value)
         with one_call(self._client.backend, "compare_and_set"):
@@ -98,18 +128,39 @@ class CodecView(Generic[V]):
                     return True
 
     async def delete(self, key: KeyLike) -> DeleteResult:
+        """Like the store's `delete`."""
         return await self._client.delete(key)
 
     async def delete_prefix(self, prefix: KeyLike) -> DeleteResult:
+        """Like the store's `delete_prefix`."""
         return await self._client.delete_prefix(prefix)
 
     def watch(self, key: KeyLike, *, start_revision: int = 0) -> TypedWatch[V]:
-        """`async with view.watch("k") as watch: async for event in watch:`."""
+        """Like the store's `watch`, but each event has a decoded `value`, which is None for a deletion.
+
+        >>> with store.typed(int).watch("workers") as watch:
+        ...     _ = store.put("workers", b"8")
+        ...     watch.next().value
+        8
+
+        With an async store, use `async with` and `async for`.
+        """
         return TypedWatch(self._client.watch(key, start_revision=start_revision), self._codec)
 
     def watch_prefix(self, prefix: KeyLike, *, start_revision: int = 0) -> TypedWatch[V]:
+        """Like `watch`, for all keys that start with `prefix`."""
         return TypedWatch(self._client.watch_prefix(prefix, start_revision=start_revision), self._codec)
 
     def live(self, key: KeyLike, *, default: V | None = None) -> Live[V]:
-        """The key's latest valid value, kept up to date: `async with view.live("config") as config: config.value`."""
+        """Follow one key, such as your settings, so that `value` always has its latest valid value without a call.
+
+        >>> _ = store.put("workers", b"8")
+        >>> with store.typed(int).live("workers", default=4) as workers:
+        ...     workers.value
+        8
+
+        With a blocking store, the `with` block is optional. With an async one, use `async with`. A missing
+        key has the value `default`. At the start, an invalid value raises the codec's error, and a missing
+        key without a default raises KeyError. Later, these are logged, and the last valid value stays.
+        """
         return Live(self._client, encode_key(key), self._codec, default)

@@ -9,8 +9,9 @@ from typing import TYPE_CHECKING, NoReturn
 from trimaran.api.errors import ApiError, Canceled, Repairing, Stopped, WatchCanceled
 from trimaran_client.backend import Backend, WatchStream
 from trimaran_client.lifetime import Lifetime, NotOpen
+from trimaran_client.named import Named
 from trimaran_client.outage import is_outage
-from trimaran_client.requests import WatchFrom
+from trimaran_client.requests import KeyLike, WatchFrom
 from trimaran_client.resuming import ResumingStream
 from trimaran_client.values import Event, WatchBatch
 
@@ -21,7 +22,7 @@ class WatchClosed(NotOpen, WatchCanceled, Canceled):
     __init__ = WatchCanceled.__init__
 
 
-class Watch:
+class Watch(Named):
     """A watch. It delivers all changes that are made after its block was entered.
 
     Iterate over the watch for single events, or over `batches()`, but not over both. It resumes after a lost connection
@@ -34,12 +35,15 @@ class Watch:
     """
 
     def __init__(self, backend: Backend, request: WatchFrom) -> None:
-        self._backend = backend
+        self._backend, self._key = backend, request.key
         self._stream = ResumingStream(backend, request, self._waits_out)
         self._lifetime = Lifetime("watch", "client.watch(...)")
         self._left: list[tuple[Event | None, int]] = []
         self._outlasts_outages = False
         self.next_revision = request.start_revision
+
+    def _shown_name(self) -> KeyLike:
+        return self._key
 
     async def __aenter__(self) -> Watch:
         with self._lifetime.opening():

@@ -1,7 +1,14 @@
-"""A store for a Django project. docs/django.md describes it.
+"""A store for a Django project, with background jobs that run in its web workers.
 
-`settings.TRIMARAN` has the arguments of `open_store_blocking`. `store` opens at its first call, and its consumers and
-periodic jobs run only after `start`.
+>>> from trimaran_django import store  # in a module that your AppConfig.ready() imports
+>>> orders = store.work_queue("orders", attempts_max=10)
+>>> _ = orders.consume(lambda job: print("shipping", job.value))
+>>> orders.enqueue_on_commit(b"7")  # in a view
+
+`settings.TRIMARAN` has the arguments of `trimaran.open_store_blocking`, such as
+`{"location": BASE_DIR / "data"}`. `store` opens at its first call. Its consumers and periodic jobs
+run only after `start()`, so call that at the end of `wsgi.py`. For tests, see
+`trimaran_django.testing`. docs/django.md has more.
 """
 
 from trimaran_django.asgi import stop_at_shutdown

@@ -10,7 +10,14 @@ from trimaran_django.project import stop
 
 
 def stop_at_shutdown(application: Callable[..., Awaitable[None]]) -> Callable[..., Awaitable[None]]:
-    """Wrap Django's ASGI application, which has no lifespan, so that the server's shutdown calls `stop`."""
+    """Wrap Django's ASGI application, which has no lifespan, so that the server's shutdown calls `stop`.
+
+    >>> import trimaran_django
+    >>> from django.core.asgi import get_asgi_application
+    >>> application = trimaran_django.stop_at_shutdown(get_asgi_application())  # in asgi.py
+
+    uvicorn runs no exit hooks, so without this, a shutdown would interrupt the current jobs.
+    """
 
     async def with_lifespan(scope: Any, receive: Any, send: Any) -> None:
         if scope["type"] != "lifespan":

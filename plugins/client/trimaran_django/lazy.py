@@ -42,9 +42,14 @@ class _Lazy:
         ("binding", "_client", "_codec", "_is_thread_safe", "_counting", "_uncontended", "_items", "_pulls")
     )
 
-    def __init__(self, make: Callable[[], object] = PROJECT.client) -> None:
+    def __init__(self, make: Callable[[], object] = PROJECT.client, name: object = None) -> None:
         self._make = make
+        self._name = name if isinstance(name, str | bytes) else None
         self._made: dict[object, object] = {}
+
+    def _shown_name(self) -> str | bytes | None:
+        """The name that it was declared with, because asking the real object would open the store."""
+        return self._name
 
     def __deepcopy__(self, _memo: object) -> Self:
         """Return itself. Django copies the attributes that `setUpTestData` has set."""
@@ -76,9 +81,10 @@ def _deriving(method: Callable[..., object], real: type) -> Callable[..., _Lazy]
     )
 
     def derive(self: _Lazy, /, *args: object, **kwargs: object) -> Any:
-        signature.bind(self, *args, **kwargs)
-        return kind(self._later(method.__name__, *args, **kwargs))
+        given = signature.bind(self, *args, **kwargs).arguments
+        return kind(self._later(method.__name__, *args, **kwargs), given.get("name", given.get("key")))
 
+    derive.__doc__ = method.__doc__
     return derive
 
 
@@ -110,7 +116,7 @@ class _PeriodicJob(_Declared, BlockingPeriodicJob):
 class DeclaredConsumer(_Declared, BlockingConsumer):
     def __init__(self, queue: WorkQueue, function: Callable[[BlockingJob], object]) -> None:
         check_consumer(function)
-        self.queue, self.function = queue, function
+        self.queue, self.function, self._name = queue, function, queue._name
         self._running: BlockingConsumer | None = None
         PROJECT.declare(self, self._start)
 
@@ -122,16 +128,40 @@ class DeclaredConsumer(_Declared, BlockingConsumer):
 
 
 class WorkQueue(_Lazy, BlockingWorkQueue):
-    """The result of `store.work_queue`."""
+    """The result of `store.work_queue`: a blocking work queue that also has `enqueue_on_commit`."""
 
     def consume(self, function: Callable[[BlockingJob], object]) -> BlockingConsumer:
-        """Declare a consumer, which runs in the processes that call `start`."""
+        """Declare a consumer, which calls `function` with one job at a time, in the processes that call `start`.
+
+        >>> from trimaran_django import store
+        >>> orders = store.work_queue("orders", attempts_max=10)
+        >>> _ = orders.consume(lambda job: print("shipping", job.value))
+
+        Do this in a module that your `AppConfig.ready()` imports. A job is finished when the function
+        returns, and is retried if it raises an exception.
+        """
         return DeclaredConsumer(self, function)
 
     def enqueue_on_commit(self, value: bytes, *, delay_s: float | timedelta = 0, using: str | None = None) -> None:
-        """Add a job when the transaction of the database `using` commits; outside a transaction, immediately.
+        """Add a job when the database's transaction commits; outside a transaction, immediately. A rollback adds none.
 
-        If the process dies in between, or the store is unreachable, the rows are committed without their job.
+        >>> from django.db import transaction
+        >>> from trimaran_django import store
+        >>> orders = store.work_queue("orders")
+        >>> with transaction.atomic():
+        ...     orders.enqueue_on_commit(b"7")
+        ...     orders.count()
+        0
+        >>> orders.count()
+        1
+
+        Args:
+            value: what the consumer gets as `job.value`, such as a row's primary key.
+            delay_s: how long the job waits after the commit. By default, it is available immediately.
+            using: the alias of the database. By default, Django's default one.
+
+        Raises TypeError if `value` is not bytes. If the process dies after the commit, or the store is
+        unreachable, the rows are committed without their job.
         """
         if not isinstance(value, bytes):  # now, while the transaction can still roll back
             raise TypeError(f"a job's value must be bytes, not {type(value).__name__}")
@@ -144,14 +174,23 @@ class _CodecView(_Lazy, BlockingCodecView[Any]):
 
 
 class Store(_Lazy, BlockingClient):
-    """The class of `store`. Making a view, lock, queue, election, live value or periodic job opens nothing."""
+    """The class of `trimaran_django.store`, which has the methods of a blocking store.
+
+    >>> from trimaran_django import store
+    >>> with store.lock("locks/report"):
+    ...     store.increment("reports")
+    1
+
+    It opens at its first call, with the arguments in `settings.TRIMARAN`. Making a view, lock, queue,
+    election, live value or periodic job opens nothing, so you can do that when a module is imported.
+    """
 
     def work_queue(self, name: KeyLike, **options: Unpack[WorkQueueOptions]) -> WorkQueue:
         _CHECKING.work_queue(name, **options)
-        return WorkQueue(self._later("work_queue", name, **options))
+        return WorkQueue(self._later("work_queue", name, **options), name)
 
     def namespace(self, prefix: KeyLike) -> Store:
-        return Store(self._later("namespace", prefix))
+        return Store(self._later("namespace", prefix), prefix)
 
     def using(
         self, *, timeout_s: float | timedelta | EllipsisType | None = ..., require_leader: bool | None = None
@@ -167,7 +206,7 @@ class Store(_Lazy, BlockingClient):
 
         def periodic(self, name: KeyLike, every: Any, function: Any = None, **options: Any) -> BlockingPeriodicJob:
             _CHECKING.periodic(name, every, **options)
-            job = _PeriodicJob(self._later("periodic", name, every, **options))
+            job = _PeriodicJob(self._later("periodic", name, every, **options), name)
             if function is not None:
                 job.start(function)
             return job

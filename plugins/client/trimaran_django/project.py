@@ -140,7 +140,11 @@ PROJECT: Final = Project()
 def start() -> None:
     """Open the store, and start its consumers and periodic jobs, including those that are declared later.
 
-    Call this in `wsgi.py` or `asgi.py`. It does nothing in tests, or if this process has started them already.
+    >>> import trimaran_django
+    >>> trimaran_django.start()  # at the end of wsgi.py or asgi.py
+
+    It does nothing in tests, or if this process has started them already. Raises the errors of
+    `trimaran.open_store_blocking`.
     """
     if not (PROJECT.is_isolated or _is_test_run() or PROJECT.started_in is Process.current):
         if PROJECT.client().portal.is_closing:
@@ -153,7 +157,11 @@ def start() -> None:
 
 
 def stop() -> None:
-    """Let the current jobs finish, and close the store. The interpreter's exit does the same."""
+    """Let the current jobs finish, and close the store. The interpreter's exit does the same.
+
+    >>> import trimaran_django
+    >>> trimaran_django.stop()
+    """
     PROJECT.started_in = None
     if client := PROJECT.opened.get(None):
         client.close()

@@ -20,9 +20,18 @@ __all__ = ["Runner", "run_jobs"]
 
 
 def run_jobs() -> int:
-    """Run the waiting jobs of all declared consumers in this thread, and those that they add. Returns their number.
+    """In a test, run the waiting jobs of all declared consumers, and those that they add. Returns their number.
 
-    Raises the first error. Delayed jobs stay, and database connections are left alone, so the test's transaction continues.
+    >>> from trimaran_django import store
+    >>> from trimaran_django.testing import run_jobs
+    >>> orders = store.work_queue("orders")
+    >>> _ = orders.consume(lambda job: print("shipping", job.value)), orders.enqueue(b"7")
+    >>> run_jobs()
+    shipping b'7'
+    1
+
+    The jobs run in this thread, and database connections are left alone, so the test's transaction
+    continues. Delayed jobs stay. Raises a job's first error, and RuntimeError outside a test.
     """
     if not PROJECT.is_isolated:
         raise RuntimeError(

@@ -14,6 +14,7 @@ from click.shell_completion import CompletionItem
 from trimaran.build import running_build, source_commit
 from trimaran.platforms import PlatformError, use_utf8_output
 from trimaran_cli.catalog import Catalog, load_command
+from trimaran_cli.wrapping import summary_of
 
 
 def _without_carriage_returns() -> None:
@@ -65,10 +66,9 @@ class LazyGroup(click.Group):
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         catalog = _catalog(ctx)
         name_width = max(map(len, catalog.all))
-        width = formatter.width - 6 - name_width
         for heading, commands in catalog.groups().items():
             rows = [
-                (each.name.ljust(name_width), click.Command(each.name, help=each.summary).get_short_help_str(width))
+                (each.name.ljust(name_width), summary_of(click.Command(each.name, help=each.summary)))
                 for each in commands
             ]
             with formatter.section(heading):
@@ -112,6 +112,10 @@ def main() -> None:
     \b
     Start a server:     trimaran serve
     Use it (or etcd):   trimaran put hello world; trimaran get hello
+    Use a directory:    trimaran --endpoints ./data get hello
     List the plugins:   trimaran plugins
     Create a cluster:   trimaran cluster init DIRECTORY
+
+    An endpoint is a server's address, or the directory of a store that a Python program has created. Begin a directory with
+    ./ or /.
     """  # noqa: D301 - click's mark for a paragraph that keeps its lines

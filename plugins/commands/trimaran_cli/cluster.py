@@ -27,6 +27,7 @@ from trimaran_cli.deployment.users import add_user, remove_user, renew
 from trimaran_cli.plugin_flags import PluginFlag
 from trimaran_cli.temporary import command_folder
 from trimaran_cli.values import Duration
+from trimaran_cli.wrapping import WrappingGroup
 from trimaran_testing.cluster import LocalCluster, QuietLog
 from trimaran_testing.local import LocalNet
 
@@ -38,7 +39,10 @@ DOWNTIME_S = 3.0
 _WIDTH = 110
 
 
-@click.group(commands=[init, run, add_user, remove_user, add_member, remove_member, replace_member, renew, restore])
+@click.group(
+    cls=WrappingGroup,
+    commands=[init, run, add_user, remove_user, add_member, remove_member, replace_member, renew, restore],
+)
 def cluster() -> None:
     """Create, run and maintain a secure cluster, or try a demo."""
 

@@ -16,6 +16,7 @@ from trimaran.node import check_plugins
 from trimaran_cli.ctl.gotext import boolean
 from trimaran_cli.serve import checked_settings, serve
 from trimaran_cli.settings import SettingOption, SettingsCommand, option_source, source_of
+from trimaran_cli.wrapping import WrappingGroup
 from trimaran_settings.declared import DeclaredOptions
 from trimaran_support.secrets import HIDDEN, without_secrets
 
@@ -30,7 +31,7 @@ class _Warnings(QuietLog):
         click.echo(f"warning: {event}: {values.get('reason', values)}", err=True)
 
 
-@click.group()
+@click.group(cls=WrappingGroup)
 def config() -> None:
     """Show the settings of a member."""
 

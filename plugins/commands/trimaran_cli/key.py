@@ -12,6 +12,7 @@ from trimaran.hooks.transport import PeerKeys, TransportError
 from trimaran.node import NodeConfig
 from trimaran_cli.plugin_flags import PluginFlag
 from trimaran_cli.values import UserPath
+from trimaran_cli.wrapping import WrappingGroup
 from trimaran_support.sockets import DEFAULT_PORT, address_of
 
 _transport = click.option(
@@ -43,7 +44,7 @@ def keygen(file: Path | None, transport: str) -> None:
     click.echo(f"The member's peer URL, for every member's configuration: {_example(keys, public)}", err=True)
 
 
-@click.group()
+@click.group(cls=WrappingGroup)
 def key() -> None:
     """Show the keys that members use to identify each other."""
 

@@ -12,9 +12,10 @@ from trimaran.disk.listing import names_in
 from trimaran.hooks.loader import KINDS, installed
 from trimaran_cli.scaffold import SCAFFOLDS, InvalidNameError, check_name, distribution_of, render
 from trimaran_cli.values import UserPath
+from trimaran_cli.wrapping import WrappingGroup
 
 
-@click.group()
+@click.group(cls=WrappingGroup)
 def plugin() -> None:
     """Create a plugin. `trimaran plugins` lists the installed ones."""
 

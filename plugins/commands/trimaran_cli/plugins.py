@@ -15,9 +15,12 @@ from trimaran.hooks.commands import COMMANDS
 from trimaran.hooks.loader import KINDS, PluginKind, Plugins, installed
 from trimaran.hooks.option_fields import OptionField, option_fields
 from trimaran_cli.catalog import declared_commands
+from trimaran_cli.wrapping import terminal_width, wrapped
 from trimaran_support.secrets import HIDDEN, without_secrets
 
 _HEADINGS = ("KIND", "NAME", "DISTRIBUTION", "MODULE", "DESCRIPTION")
+#: With less space beside the other columns, the description goes below them.
+_DESCRIPTION_WIDTH_MIN = 50
 
 
 @click.command()
@@ -44,8 +47,14 @@ def plugins(form: str) -> None:
 def _table(found: list[dict[str, Any]]) -> Iterator[str]:
     rows = [_HEADINGS, *map(_row, found)]
     widths = [max(len(row[column]) for row in rows) for column in range(len(_HEADINGS) - 1)]
-    for row in rows:
-        yield "  ".join([*(cell.ljust(width) for cell, width in zip(row, widths, strict=False)), row[-1]])
+    columns = terminal_width()
+    for *cells, description in rows:
+        start = "".join(f"{cell:{width}}  " for cell, width in zip(cells, widths, strict=True))
+        if columns is None or columns - len(start) >= _DESCRIPTION_WIDTH_MIN:
+            yield from wrapped(start + description, columns, len(start))
+        else:
+            yield start.rstrip()
+            yield from wrapped(f"    {description}", columns)
 
 
 def _row(plugin: dict[str, Any]) -> tuple[str, ...]:

@@ -87,7 +87,15 @@ def _size(file: BinaryIO) -> int:
 
 
 def snapshot_status(path: str | Path, keys: files.Decrypter | None = None) -> SnapshotStatus:
-    """Read a whole snapshot and verify its checksums. Blocks meanwhile. Raises RestoreError."""
+    """Read a whole snapshot, verify its checksums, and describe it. It blocks meanwhile.
+
+    >>> _ = store.put("greeting", b"hello"), trimaran.recipes.save_snapshot_blocking(store, "backup.db")
+    >>> trimaran.recipes.snapshot_status("backup.db").revision
+    2
+
+    `keys` decrypt an encrypted snapshot. Raises RestoreError if the file is damaged, or is not a
+    snapshot.
+    """
     path = Path(expand_home(path))
     try:
         check_kind(path, keys)

@@ -222,7 +222,17 @@ class AsyncioTestCluster(_Members):
 def open_cluster_blocking(
     members: int, folder: Path, *, log: Logger | None = None, **settings: object
 ) -> Iterator[BlockingTestCluster]:
-    """A new cluster with its data in `folder`, ready to use. `settings` are fields of NodeConfig, the same for all."""
+    """Run a cluster of that many `members` inside this process, with its data in `folder`, to test what happens when one fails.
+
+    >>> from pathlib import Path
+    >>> from trimaran_testing.failover import open_cluster_blocking
+    >>> with open_cluster_blocking(3, Path("cluster")) as cluster, trimaran.connect_blocking(cluster.endpoints) as client:
+    ...     cluster.restart(cluster.leader())
+    ...     client.get("missing") is None
+    True
+
+    `settings` are fields of NodeConfig, the same for all members.
+    """
     portal = Portal(partial(_open, members, folder, log, settings), "cluster")
     faults = portal.open()
     try:

@@ -49,6 +49,8 @@ def prose(docstring: str) -> str:
 def _blocks(lines: list[str]) -> Iterator[str]:
     if lines[0] == "\b":  # click's mark for a paragraph that keeps its lines
         yield fenced(textwrap.dedent("\n".join(lines[1:])))
+    elif lines[0].startswith(">>> "):
+        yield fenced("\n".join(lines).replace("  # doctest: +SKIP", ""), "pycon")
     elif _SECTION.fullmatch(lines[0]):
         yield lines[0]
         entries = re.split(r"\n(?=\w[\w, ]*: )", textwrap.dedent("\n".join(lines[1:])))

@@ -20,12 +20,46 @@ _PROTOCOLS = {"__enter__", "__aenter__", "__await__", "__iter__", "__aiter__", "
 _SHOWN_DECORATORS = {"abstractmethod", "asynccontextmanager", "classmethod", "contextmanager", "staticmethod"}
 
 #: Public in the source because other modules of the client use them, but not meant for applications.
-_PLUMBING = {"inner", "portal", "here", "run", "closing", "next_steps", "counted", "change", "wait_change"}
-_PLUMBING |= {"BaseSession.reserve", "BaseSession.add", "BaseSession.lose", "BaseSession.forget", "Job.end_block"}
-_PLUMBING |= {"BaseSession.leftovers", "Claim.is_leaving", "HeldLease.ends_at"}
-_PLUMBING |= {
-    f"Claim.{name}" for name in ("leave", "abandon", "end_block", "lose", "session_lost", "wait_first", "wait_turn")
+_PLUMBING = {
+    "binding",
+    "inner",
+    "portal",
+    "here",
+    "of",
+    "run",
+    "closing",
+    "for_child",
+    "counted",
+    "change",
+    "wait_change",
 }
+_PLUMBING |= {"next_steps", "next_page", "end_block", "ends_at", "what", "Transaction.commit", "Leadership.leave"}
+_PLUMBING |= {f"BaseSession.{name}" for name in ("reserve", "add", "lose", "forget", "leftovers", "expired")}
+_PLUMBING |= {f"BaseSession.{name}" for name in ("close_after", "delete_later", "until_cleared")}
+_PLUMBING |= {f"Claim.{name}" for name in ("leave", "is_leaving", "left", "abandon", "lose", "session_lost")}
+_PLUMBING |= {
+    "Claim.wait_first",
+    "Claim.wait_turn",
+    "CallOptions.changed",
+    "Isolation.snapshot",
+    "keys_read",
+    "keys_written",
+}
+_PLUMBING |= {"staged", "detached_calls", "generation", "call_timeout_s", "call_options", "lease_hold"}
+#: Only the client makes objects of these classes, so their constructors are not shown.
+_MADE_BY_THE_CLIENT = {"Client", "RemoteClient", "EmbeddedNode", "AsyncioNode", "Auth", "Cluster", "Maintenance"}
+_MADE_BY_THE_CLIENT |= {
+    "Watch",
+    "TypedWatch",
+    "History",
+    "Revert",
+    "Responses",
+    "Snapshot",
+    "HeldLease",
+    "Live",
+    "Scan",
+}
+_MADE_BY_THE_CLIENT |= {"Job", "Run", "Consumer", "Leadership", "Transaction", "Resolver", "LeasingClient"}
 #: Classes that are described on one page and subclassed on others.
 _DESCRIBED_BASES = {"Client", "BlockingClient", "ApiError"}
 
@@ -58,17 +92,26 @@ def defined_in(module: str) -> Definitions:
 
 
 def described(definitions: Iterable[griffe.Object], level: int = 2) -> Iterator[str]:
+    """A blocking class has no entry of its own if its async form is listed too: it is described there."""
     listed = list(definitions)
+    by_name = {each.name: each for each in listed}
+    blocking = {_async_name(each): each for each in listed if each.is_class and each.name.startswith("Blocking")}
     for definition in map(_resolved, listed):
+        if definition.name.startswith("Blocking") and _async_name(definition) in by_name:
+            continue
         yield f"{'#' * level} {code(definition.name)}"
         if isinstance(definition, griffe.Class):
-            yield from _class(definition, {each.path for each in listed}, level)
+            yield from _class(definition, {each.path for each in listed}, level, blocking.get(definition.name))
         else:
             yield fenced(_declaration(definition), "python")
             yield prose(documentation(definition))
 
 
-def _class(definition: griffe.Class, listed: set[str], level: int) -> Iterator[str]:
+def _async_name(blocking: griffe.Object) -> str:
+    return "EmbeddedNode" if blocking.name == "BlockingNode" else blocking.name.replace("Blocking", "")
+
+
+def _members(definition: griffe.Class, listed: set[str]) -> dict[str, griffe.Object]:
     """Includes the members of base classes that have no entry of their own on the page."""
     members: dict[str, griffe.Object] = {}
     for base in [definition, *definition.mro()]:
@@ -77,27 +120,57 @@ def _class(definition: griffe.Class, listed: set[str], level: int) -> Iterator[s
         for name, member in base.members.items():
             if not member.is_alias and _is_public(member):
                 members.setdefault(name, _resolved(member))
+    return members
+
+
+def _class(definition: griffe.Class, listed: set[str], level: int, blocking: griffe.Class | None) -> Iterator[str]:
+    members = _members(definition, listed)
     fields = [each for each in members.values() if each.is_attribute and "property" not in each.labels]
     constructor = members.pop("__init__", None)
     body = [line for each in fields for line in _field(each)]
+    is_client = definition.path.startswith(("trimaran_client", "trimaran_host"))
     if constructor is not None and constructor.lineno:  # griffe adds one without a line to each dataclass
-        body += _declaration(constructor).splitlines()
-    bases = ", ".join(str(base) for base in definition.bases if not str(base).startswith(("_", "RenamedTests")))
+        is_internal = "portal" in constructor.parameters or (is_client and definition.name in _MADE_BY_THE_CLIENT)
+        body += [] if is_internal else _declaration(constructor).splitlines()
+    bases = ", ".join(str(base) for base in definition.bases if _is_shown_base(base, is_client, listed))
     head = f"class {definition.name}({bases})" if bases else f"class {definition.name}"
     decorator = "@dataclass\n" if "dataclass" in definition.labels else ""
     yield fenced("\n    ".join([decorator + head + ":" * bool(body), *body]), "python")
     yield prose(documentation(definition))
+    if blocking is not None:
+        yield f"`{blocking.name}` is the blocking form, with the same methods and without `await`."
+        if ">>> " in documentation(blocking):
+            yield prose(documentation(blocking).partition("\n\n")[2])
     for member in members.values():
-        if member.is_function or "property" in member.labels:
-            yield f"{'#' * (level + 1)} `{definition.name}.{member.name}`"
-            yield fenced(_declaration(member), "python")
-            yield prose(documentation(member))
+        yield from _method(definition, member, level)
+    for name, member in _members(blocking, listed).items() if blocking else ():
+        if name not in definition.all_members and not name.startswith("_"):
+            yield from _method(blocking, member, level)
+
+
+def _is_shown_base(base: griffe.Expr | str, is_client: bool, listed: set[str]) -> bool:
+    """Of the client's own base classes, only errors and those with an entry mean anything to a reader."""
+    if str(base).startswith(("_", "RenamedTests")):
+        return False
+    path = getattr(base, "canonical_path", "")
+    if not (is_client and path.startswith("trimaran_client")):
+        return True
+    found = find(path)
+    is_error = any(each.name == "ApiError" for each in found.mro()) or "Error" in str(found.bases)
+    return found.path in listed or found.name in _DESCRIBED_BASES or is_error
+
+
+def _method(owner: griffe.Class, member: griffe.Object, level: int) -> Iterator[str]:
+    if member.is_function or "property" in member.labels:
+        yield f"{'#' * (level + 1)} `{owner.name}.{member.name}`"
+        yield fenced(_declaration(member), "python")
+        yield prose(documentation(member))
 
 
 def _resolved(definition: griffe.Object) -> griffe.Object:
     """For `put = blocking(Client.put)` and the like, the function or property that it makes."""
     call = definition.value if isinstance(definition, griffe.Attribute) else None
-    if forwarded := re.fullmatch(r"Forwarded\[(.*)\]\(\)", str(call)):
+    if forwarded := re.fullmatch(r"Forwarded\[(.*)\]\(.*\)", str(call)):
         attribute = griffe.Attribute(definition.name, annotation=forwarded[1], parent=definition.parent)
         attribute.labels.add("property")
         return attribute
@@ -180,6 +253,10 @@ def _parameters(function: griffe.Function) -> Iterator[str]:
         if each.kind is kinds.keyword_only and not starred:
             yield "*"
         starred = starred or each.kind in (kinds.keyword_only, kinds.var_positional)
+        if options := re.fullmatch(r"Unpack\[(\w+Options)\]", str(each.annotation)):
+            fields = find(function.resolve(options[1])).members.values()
+            yield from ("*", *(f"{field.name}: {field.annotation} = ..." for field in fields))
+            continue
         stars = {kinds.var_positional: "*", kinds.var_keyword: "**"}.get(each.kind, "")
         default = f" = {_value(each.default)}" if each.default is not None and not stars else ""
         yield f"{stars}{each.name}" + (f": {each.annotation}" if each.annotation else "") + default

@@ -13,6 +13,7 @@ from tests.project.manual.markdown import code, prose, table
 from tests.project.manual.metrics import metrics
 from tests.project.manual.notes import with_notes
 from tests.project.manual.python_api import defined_in, described, error_table, exported
+from tests.project.manual.repeats import without_repeats
 from tests.project.manual.settings import plugin_options, settings
 from tests.project.manual.source import documentation, find
 from trimaran.member.base.config import MemberConfig
@@ -95,7 +96,7 @@ def pages() -> dict[str, str]:
         "recipes.md": _page(
             "`trimaran.recipes`",
             "Every recipe. For examples, see [Locks](../locks.md), [Work queues](../work-queues.md),\n"
-            "[Periodic jobs](../periodic-jobs.md) and [Other recipes](../recipes.md).",
+            "[Periodic jobs](../periodic-jobs.md) and [Other recipes](../recipes.md).\n\n" + _BOTH_FORMS,
             _recipes(),
         ),
         "errors.md": _page(
@@ -117,7 +118,7 @@ def pages() -> dict[str, str]:
         paths = [path for path in _without_heading(found.values()) if path.startswith(packages)]
         found[name] = _page(title, introduction, (block for path in paths for block in _library(path)))
     committed = committed_pages()
-    return {name: with_notes(text, committed.get(name, "")) for name, text in found.items()}
+    return {name: with_notes(text, committed.get(name, "")) for name, text in without_repeats(found).items()}
 
 
 def _without_heading(texts: Iterable[str]) -> list[str]:
@@ -141,9 +142,13 @@ def _library(path: str) -> Iterator[str]:
     yield from blocks
 
 
+_BOTH_FORMS = (
+    "Each class is shown once, with the signatures of an async store. A blocking store has the same methods, without `await`,\n"
+    "and with `with` and `for` instead of `async with` and `async for`. In the examples, `store` is an empty blocking store."
+)
 _CLIENT = (
     "The API of [the client](../client.md) and of [embedded nodes](../embedding.md). The functions that open one, and `Put`,\n"
-    "`Get`, `Delete`, `Txn` and `Key`, are also available directly in `trimaran`."
+    "`Get`, `Delete`, `Txn` and `Key`, are also available directly in `trimaran`.\n\n" + _BOTH_FORMS
 )
 
 

@@ -39,6 +39,15 @@ def test_reference_is_up_to_date() -> None:
         pytest.fail("\n".join([f"docs/reference/ is stale: run `{COMMAND}`", *differences[:40]]), pytrace=False)
 
 
+def test_reference_shows_each_class_once_and_no_internals() -> None:
+    texts = {path.name: path.read_text() for path in (REPOSITORY / "docs/reference").rglob("*.md")}
+    declarations = re.findall(r"(?ms)^class \w+.*?^```\n\n.*?$", "".join(texts.values()))
+    assert len(declarations) == len(set(declarations)) > 200
+    for page in ("client.md", "recipes.md", "testing.md"):
+        assert not re.findall(r"\b(?:binding|portal|close_after|Adapter)\b", texts[page]), page
+    assert "attempts_max: int | None = ..." in texts["client.md"]
+
+
 def test_notes_stay_with_their_entry_or_stop_the_generator() -> None:
     notes = "<!-- notes -->\n\n### A rare case\n\n<!-- end of notes -->"
     committed = f"# Page\n\n## a\n\nold\n\n{notes}\n\n## b\n"

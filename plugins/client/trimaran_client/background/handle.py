@@ -20,7 +20,13 @@ class Handle:
         self._workers: dict[Process, BaseWorker] = {}
 
     async def stop(self) -> None:
-        """Start no more runs in this process. Waits for the current one, within `stop_timeout_s`, unless that is the caller."""
+        """Start no more jobs or runs in this process, and wait for the current one, for at most `stop_timeout_s`.
+
+        >>> consumer = store.work_queue("emails").consume(print)
+        >>> consumer.stop()
+
+        A job may stop its own consumer; that call does not wait.
+        """
         if worker := self._workers.get(Process.current):
             worker.request_stop()
             caller = CURRENT_WORKER.get()  # if it is stopping too, the two might wait for each other
@@ -32,7 +38,16 @@ class Handle:
                     await worker.ended.wait()
 
     async def wait(self) -> None:
-        """Wait until it has stopped. In the main thread, SIGTERM stops all of the client's consumers and periodic jobs."""
+        """Wait until it has stopped. End a worker's script with this, because background jobs do not keep a program running.
+
+        >>> emails = store.work_queue("emails")
+        >>> consumer = emails.consume(lambda job: consumer.stop())
+        >>> _ = emails.enqueue(b"the last job")
+        >>> consumer.wait()
+
+        In the main thread, SIGTERM stops all of the store's consumers and periodic jobs, and lets their
+        current jobs finish. Raises RuntimeError if it was not started in this process.
+        """
         with catching_sigterm() as sigterm:
             await self._wait(sigterm)
 

@@ -5,6 +5,7 @@
     deriving(Client.scan, Scan)       a plain method that returns another object, which is adapted too
     entering(Client.watch, Watch)     a method that returns an async context manager, adapted to a context manager
     Forwarded[int]()                  an attribute that any thread can read
+    @same_as(Client.lock)             a method that is adapted by hand, and only shares the docstring
 
 acquiring.py has the adapters for coroutine methods that acquire or release something.
 Attributes are read directly, except those that use the loop's clock. All methods can be called from any number of
@@ -27,6 +28,7 @@ from trimaran_client.closed import ClientClosed
 from trimaran_client.durations import seconds
 from trimaran_client.kinds import ForThreads
 from trimaran_client.log_relay import LOG
+from trimaran_client.named import Named
 from trimaran_client.threads.portal import Portal
 
 A = TypeVar("A", bound=AsyncIterator[Any])
@@ -39,11 +41,15 @@ T = TypeVar("T")
 H = TypeVar("H", bound="Held")
 
 
-class Adapter(ForThreads, Generic[C_co]):
+class Adapter(ForThreads, Named, Generic[C_co]):
     """`inner` is for use in the portal's thread only; this object can be used in any other thread."""
 
     def __init__(self, portal: Portal[Any], inner: C_co) -> None:
         self.binding = Binding(portal, inner)
+
+    def _shown_name(self) -> str | bytes | None:
+        inner = self.binding.latest().inner  # not `current`, which would open the store in a forked child
+        return inner._shown_name() if isinstance(inner, Named) else None
 
     @classmethod
     def of(cls, binding: Binding[C_co]) -> Self:
@@ -114,6 +120,18 @@ def entering(
     return call
 
 
+def same_as(
+    method: Callable[Concatenate[Any, P], object],
+) -> Callable[[Callable[Concatenate[B, ...], T]], Callable[Concatenate[B, P], T]]:
+    """Give the decorated method the docstring of `method`, whose parameters it must have. Editors follow the ParamSpec."""
+
+    def documented(adapted: Callable[..., T]) -> Callable[..., T]:
+        adapted.__doc__ = method.__doc__
+        return adapted
+
+    return documented
+
+
 def run_on_thread(portal: Portal[Any], function: Callable[[], T]) -> T:
     async def run() -> T:
         return function()
@@ -156,9 +174,15 @@ class IteratorAdapter(Generic[T]):
         raise StopIteration
 
     def next(self, timeout_s: float | timedelta | None = None) -> T:
-        """Raises TimeoutError after `timeout_s`, without losing an item; StopIteration at the end.
+        """Wait for the next item, such as a watch's event, for at most `timeout_s`.
 
-        With 0, it returns only an item that has already arrived.
+        >>> with store.watch("greeting") as watch:
+        ...     _ = store.put("greeting", b"hello")
+        ...     watch.next(timeout_s=5).kv.value
+        b'hello'
+
+        By default, there is no limit. With 0, it returns only an item that has already arrived. Raises
+        TimeoutError without losing an item, and StopIteration at the end.
         """
         taken: list[Any] = []
         try:

@@ -1,7 +1,9 @@
-"""Locks and jobs whose usual case runs on the calling thread (../locks/block.py).
+"""Lets a thread take a free lock, or a waiting job, without switching to the client's thread (../locks/block.py).
 
-The block's task in the client's thread is only registered. It starts if the claim must wait, fails, lasts or is
-interrupted, or if the client closes, and it continues from the claim's state.
+The thread sends the transaction over its own socket, on a spare lease. The block's task in the client's thread is only
+registered, so a short `with store.lock(...)` that meets nobody never wakes that thread. The task starts if the claim must wait,
+fails, lasts or is interrupted, or if the client closes, and it continues from the claim's state. For example, if the transaction
+finds another holder, the key already has its place, and the task only has to wait for its turn.
 """
 
 from __future__ import annotations

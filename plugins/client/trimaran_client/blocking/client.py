@@ -21,7 +21,7 @@ from google.protobuf.message import Message
 from trimaran.api.errors import DeadlineExceeded
 from trimaran.clock import monotonic
 from trimaran_client.blocking.acquiring import acquiring, give_up_acquisitions, releasing
-from trimaran_client.blocking.adapters import Adapter, blocking, deriving, entering
+from trimaran_client.blocking.adapters import Adapter, blocking, deriving, entering, same_as
 from trimaran_client.blocking.binding import Binding
 from trimaran_client.blocking.calling import BlockingBackend, BlockingResponses
 from trimaran_client.blocking.handles import BlockingPeriodicJob
@@ -58,18 +58,22 @@ _CALLING_THREAD, _CLIENT_THREAD = Route.CALLING_THREAD, Route.CLIENT_THREAD
 
 
 class BlockingClient(Adapter[Client]):
-    """The methods of `Client` without `await`, for any number of threads.
+    """The methods of every store, for plain code and any number of threads. `trimaran.open_store_blocking` opens one.
+
+    Keys are text or bytes, and values are bytes. Every duration can be a number of seconds or a `timedelta`. Any call can raise
+    an error from `trimaran.errors`, such as DeadlineExceeded after the store's timeout. If its `retry_safe` is false, a write
+    may have been applied.
 
     Signal handlers may call it. An exception from one, such as KeyboardInterrupt, cancels a waiting call. After the client
     is closed, calls raise ClientClosed. In a forked child, it opens a connection of its own; an embedded node, and the
     parent's locks, leases and watches, raise ForkedClient.
-
-    `inner` is the async client, for use in the portal's thread only.
-
-    `here` is the same client for the calling thread, if its backend can block it: its coroutines never wait for a loop.
     """
 
     def __init__(self, portal: Portal[Any], inner: Client, here: Client | None = None) -> None:
+        """`inner` is the async client, for use in the portal's thread only.
+
+        `here` is the same client for the calling thread, if its backend can block it: its coroutines never wait for a loop.
+        """
         self.binding = Binding(portal, inner, here=here)
         #: The keys of the running increments.
         self._counting: list[KeyLike] = []
@@ -98,35 +102,48 @@ class BlockingClient(Adapter[Client]):
 
     @property
     def cluster(self) -> BlockingCluster:
-        """List, add, remove and change the members of the cluster."""
+        """The calls that list, add, remove and change the members of the cluster.
+
+        >>> [member.name for member in store.cluster.members()]
+        ['default']
+        """
         return BlockingCluster.of(self.binding.view(lambda client: client.cluster))
 
     @property
     def maintenance(self) -> BlockingMaintenance:
-        """Alarms, status, snapshots, defragmentation."""
+        """The calls for a member's status, alarms, snapshots and defragmentation.
+
+        >>> store.maintenance.status().errors
+        ()
+        """
         return BlockingMaintenance.of(self.binding.view(lambda client: client.maintenance))
 
     @property
     def auth(self) -> BlockingAuth:
-        """Users, roles and permissions."""
+        """The calls that manage users, roles and permissions.
+
+        >>> store.auth.user_add("ada", "change-me")
+        >>> store.auth.user_list()
+        ('ada',)
+        """
         return BlockingAuth.of(self.binding.view(lambda client: client.auth))
 
+    @same_as(Client.using)
     def using(
         self, *, timeout_s: float | timedelta | EllipsisType | None = ..., require_leader: bool | None = None
     ) -> BlockingClient:
-        """Return a client that uses these options for all its calls. Those that are omitted stay as they are."""
         options = self.binding.inner.backend.call_options.changed(timeout_s, require_leader)
         return self._view(lambda client: Client(client.backend.using(options)))
 
+    @same_as(Client.namespace)
     def namespace(self, prefix: KeyLike) -> BlockingClient:
-        """Return a client that puts `prefix` before every key."""
         return self._view(lambda client: client.namespace(prefix))
 
     def _view(self, make: Callable[[Client], Client]) -> BlockingClient:
         return BlockingClient.of(self.binding.view(make, is_direct=True))
 
+    @same_as(Client.typed)
     def typed(self, codec: Codec[V] | type[V]) -> BlockingCodecView[V]:
-        """Return a view that converts values: `client.typed(JSON)`, or with a built-in type, a dataclass or a pydantic model."""
         return BlockingCodecView(self, codec)
 
     # -- reads
@@ -147,8 +164,8 @@ class BlockingClient(Adapter[Client]):
     txn = blocking(Client.txn)
     compact = blocking(Client.compact)
 
+    @same_as(Client.increment)
     def increment(self, key: KeyLike, by: int = 1, *, ttl_s: int | timedelta | None = None) -> int:
-        """Atomically add `by` to a counter, and return its new value. `ttl_s` applies only if this creates the key."""
         try:
             self._counting.append(key)
             return self._increment(key, by, ttl_s)
@@ -182,7 +199,11 @@ class BlockingClient(Adapter[Client]):
     @overload
     def do(self, op: Txn) -> TxnResult: ...
     def do(self, op: Op) -> OpResult:
-        """Run one operation: a Put, Get, Delete or Txn."""
+        """Run one operation, a Put, Get, Delete or Txn, and return its result.
+
+        >>> store.do(trimaran.Put("greeting", b"hello")).revision
+        2
+        """
         return self.run(_do, op)
 
     # -- the past
@@ -206,14 +227,14 @@ class BlockingClient(Adapter[Client]):
 
     # -- services
 
+    @same_as(Client.call)
     def call(self, path: str, request: Message, response: type[M], *, endpoint: str | None = None) -> M:
-        """Call any unary RPC, such as a services plugin's."""
         return response.FromString(self.backend.call(path, request.SerializeToString(), endpoint=endpoint))
 
+    @same_as(Client.call_stream)
     def call_stream(
         self, path: str, request: Message, response: type[M], *, endpoint: str | None = None
     ) -> Entering[BlockingResponses[M]]:
-        """Call a server-streaming RPC: `with client.call_stream(...) as responses: for each in responses:`."""
         make = partial(self.inner.call_stream, path, request, response, endpoint=endpoint)
         return Entering(self.portal, make, BlockingResponses[M])
 
@@ -222,10 +243,11 @@ class BlockingClient(Adapter[Client]):
     session = entering(Client.session, BlockingSession)
     semaphore = entering(Client.semaphore, BlockingClaim)
 
+    @same_as(Client.election)
     def election(self, name: KeyLike) -> BlockingElection:
-        """Return an election, to campaign or observe: `with client.election("db").campaign(b"me") as leadership:`."""
         return BlockingElection.of(self.binding.view(lambda client: client.election(name)))
 
+    @same_as(Client.lock)
     def lock(
         self,
         name: KeyLike,
@@ -234,10 +256,10 @@ class BlockingClient(Adapter[Client]):
         timeout_s: float | timedelta | None = None,
         label: str | None = None,
     ) -> BlockingLock:
-        """Return a lock for any number of threads and forked workers, for a `with` block or as a decorator. See Client.lock."""
         make = methodcaller("lock", name, ttl_s=ttl_s, timeout_s=timeout_s, label=label)
         return BlockingLock.of(self.binding.view(make, is_direct=True))
 
+    @same_as(Client.periodic)
     def periodic(
         self,
         name: KeyLike,
@@ -248,23 +270,22 @@ class BlockingClient(Adapter[Client]):
         label: str | None = None,
         stop_timeout_s: float | timedelta | None = None,
     ) -> BlockingPeriodicJob:
-        """Run `function` once in each period, on one of the workers that make this call. See Client.periodic."""
         make = methodcaller("periodic", name, every, ttl_s=ttl_s, label=label, stop_timeout_s=stop_timeout_s)
         job = BlockingPeriodicJob.of(self.binding.view(make))
         if function is not None:
             job.start(function)
         return job
 
+    @same_as(Client.queue)
     def queue(self, name: KeyLike) -> BlockingQueue:
-        """Return a first-in, first-out queue. A value is lost if its consumer dies: for jobs, use `work_queue`."""
         return BlockingQueue(self, name)
 
+    @same_as(Client.priority_queue)
     def priority_queue(self, name: KeyLike) -> BlockingPriorityQueue:
-        """Return a queue that delivers its values in order of priority."""
         return BlockingPriorityQueue(self, name)
 
+    @same_as(Client.work_queue)
     def work_queue(self, name: KeyLike, **options: Unpack[WorkQueueOptions]) -> BlockingWorkQueue:
-        """Return a queue that delivers each job at least once. The options are those of `WorkQueue`."""
         return BlockingWorkQueue(self, name, **options)
 
 
@@ -272,7 +293,13 @@ class OpenClient(BlockingClient):
     """A client that is open from creation until its `with` block exits, `close()` is called or the program exits."""
 
     def close(self) -> None:
-        """Close the client, and revoke the leases that it holds. Threads blocked in a call raise ClientClosed."""
+        """Close the store, and release its locks and leases. The end of its `with` block, or of the program, does the same.
+
+        >>> other = trimaran.open_store_blocking("data")
+        >>> other.close()
+
+        Threads that are blocked in a call raise ClientClosed.
+        """
         portal = self.binding.latest().portal
         portal.check_may_wait()
         begin_closing(self.binding.latest().inner.backend, threading.current_thread())

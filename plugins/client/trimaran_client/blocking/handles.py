@@ -10,7 +10,7 @@ from trimaran_client.backend import Backend
 from trimaran_client.background.calling import JobFunction
 from trimaran_client.background.handle import Handle
 from trimaran_client.background.terminating import catching_sigterm
-from trimaran_client.blocking.adapters import Adapter, blocking, run_on_thread
+from trimaran_client.blocking.adapters import Adapter, blocking, run_on_thread, same_as
 from trimaran_client.closed import ClientClosed
 from trimaran_client.in_progress import prepare_for_exit
 from trimaran_client.periodic.job import F, PeriodicJob
@@ -28,13 +28,13 @@ def drain_before_closing(portal: Portal[Any], backend: Backend) -> None:
 
 
 class BlockingHandle(Adapter[H]):
+    @same_as(Handle.stop)
     def stop(self) -> None:
-        """Start no more runs in this process. Waits for the current one, within `stop_timeout_s`, unless that is the caller."""
         with suppress(ClientClosed):  # closing stops it too
             self.run(Handle.stop)
 
+    @same_as(Handle.wait)
     def wait(self) -> None:
-        """Wait until it has stopped. In the main thread, SIGTERM stops all of the client's consumers and periodic jobs."""
         with catching_sigterm() as sigterm, suppress(ClientClosed):
             self.run(Handle._wait, sigterm)
 

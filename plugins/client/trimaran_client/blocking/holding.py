@@ -1,9 +1,12 @@
-"""Lets a thread use an async context manager: one task in the client's thread enters and exits it.
+"""Lets a thread use an async context manager, such as a lock or a watch, in a plain `with` statement.
 
-It must be one task, because the context manager may contain cancel scopes and task groups, which belong to the task
-that opens them.
+The client's own thread runs an event loop. `__enter__` starts a task there, which enters the async context manager, and then
+sleeps while the caller runs its body. `__exit__` wakes the task, and waits until it has exited. It must be one task, because the
+context manager may contain cancel scopes and task groups, which belong to the task that opens them.
+
 Invariants: every block that was entered is exited, even if the client closes first or the thread is interrupted at any
-point of its `with` statement. A forked child exits no block, because the blocks belong to the parent.
+point of its `with` statement. For example, Ctrl-C just before `__exit__` still releases a lock (`_GuardedExit`). A forked child
+exits no block, because the blocks belong to the parent.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""`client.lock` for threads."""
+"""The lock that a blocking client's `lock` returns. It gives each `with` statement its own block of the async lock.
+
+claiming.py enters and exits that block, and ../locks/open_blocks.py finds the right one when several threads share this object.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +20,7 @@ from trimaran_client.blocking.holding import EnteredBlock, GivingManager
 from trimaran_client.blocking.sessions import BlockingMutex
 from trimaran_client.kinds import is_generator_function
 from trimaran_client.locks.lock import Lock
-from trimaran_client.locks.uses import Use
+from trimaran_client.locks.open_blocks import OpenBlock
 from trimaran_client.tasks import in_asyncio_task
 
 P = ParamSpec("P")
@@ -25,9 +28,10 @@ T = TypeVar("T")
 
 
 class BlockingLock(GivingManager[BlockingMutex], Adapter[Lock]):
-    """`with lock as held:` in any number of threads and forked workers, or a decorator for an ordinary function.
+    """A lock for any number of threads and forked workers. `store.lock` has an example, and the errors of entering it.
 
-    Entering raises the errors of `Mutex.acquire`, or RuntimeError if this thread already holds the lock.
+    It is a context manager, and a decorator for an ordinary function. The block's value has `held`, `fencing_token`, `lost` and
+    `check`.
     """
 
     _hint = "use `with ... as value:` and access it on `value`; `session.lock(...)` has acquire and release"
@@ -52,24 +56,26 @@ class BlockingLock(GivingManager[BlockingMutex], Adapter[Lock]):
 
         return call
 
-    # `binding.inner` keeps the uses, because it stays the same in a forked child.
+    # `binding.inner` keeps the open blocks, because it stays the same in a forked child.
 
     def _new_block(self) -> EnteredBlock[Any]:
         bound = self.binding.current()
         block = EnteredClaim(bound.portal, bound.inner._once, bound.here._client if bound.here else None)
-        self.binding.inner._uses.check_not_nested(self._use(block), blocks_loop=_is_in_loop())
+        self.binding.inner._open_blocks.check_not_nested(self._open_block(block), blocks_loop=_is_in_loop())
         return block
 
     def _keep(self, block: EnteredBlock[Any]) -> None:
-        self.binding.inner._uses.add(self._use(block), blocks_loop=_is_in_loop())
+        self.binding.inner._open_blocks.add(self._open_block(block), blocks_loop=_is_in_loop())
 
     def _take_kept(self) -> EnteredBlock[Any]:
-        block: EnteredBlock[Any] = self.binding.inner._uses.pop(threading.current_thread(), sys._getframe(2))
+        block: EnteredBlock[Any] = self.binding.inner._open_blocks.pop(threading.current_thread(), sys._getframe(2))
         return block
 
-    def _use(self, block: EnteredBlock[Any]) -> Use[Any]:
+    def _open_block(self, block: EnteredBlock[Any]) -> OpenBlock[Any]:
         caller_of_enter = sys._getframe(3)
-        return Use(block, threading.current_thread(), caller_of_enter, self.inner._target, lambda: block.is_abandoned)
+        return OpenBlock(
+            block, threading.current_thread(), caller_of_enter, self.inner._target, lambda: block.is_abandoned
+        )
 
     def _adapt(self, value: Any) -> BlockingMutex:
         return BlockingMutex(self.portal, value)

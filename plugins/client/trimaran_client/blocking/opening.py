@@ -25,7 +25,12 @@ P = ParamSpec("P")
 
 
 class BlockingRemoteClient(OpenClient):
-    """A client of the cluster at the given endpoints."""
+    """A store that `open_store_blocking` or `connect_blocking` has opened.
+
+    Keys are text or bytes, and values are bytes. Every duration can be a number of seconds or a `timedelta`. Any call can raise
+    an error from `trimaran.errors`, such as DeadlineExceeded after the store's timeout. If its `retry_safe` is false, a write
+    may have been applied.
+    """
 
     @property
     def _remote(self) -> RemoteClient:
@@ -73,6 +78,4 @@ def _connecting(opening: Callable[P, connect]) -> Callable[P, BlockingRemoteClie
     return connect_blocking
 
 
-#: `trimaran.connect` for threads, with the same arguments: `with trimaran.connect_blocking(...) as client:`.
-#: Without `with`, the client is open until `client.close()`.
 connect_blocking = _connecting(connect)

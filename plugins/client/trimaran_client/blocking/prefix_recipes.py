@@ -20,6 +20,7 @@ from trimaran_client.blocking.adapters import (
     entering,
     on_thread,
     run_on_thread,
+    same_as,
 )
 from trimaran_client.blocking.client import BlockingClient
 from trimaran_client.blocking.followers import FollowerAdapter, FollowerBinding, FollowerLoop, ValueAdapter
@@ -57,7 +58,15 @@ class BlockingMirror(Adapter[Mirror]):
 
 
 class BlockingCopy(ContextAdapter[Copy], PullingAdapter[CopyProgress, Copy]):
-    """`with BlockingCopy(source, destination, "p/") as copying:`, then iterate over it or call `next(timeout_s)`."""
+    """A continuous copy of a prefix that you drive, one transaction at a time. The arguments are those of `copy_blocking`.
+
+    >>> _ = store.put("config/port", b"8080")
+    >>> with trimaran.recipes.BlockingCopy(store, store, "config/", "copy/") as copying:
+    ...     copying.next(timeout_s=5).written
+    1
+    >>> store.get("copy/port").value
+    b'8080'
+    """
 
     def __init__(
         self,
@@ -92,7 +101,14 @@ def copy_blocking(
     start_revision: int = 0,
     txn_ops_max: int = TXN_OPS_MAX,
 ) -> None:
-    """The blocking form of `copy`. Runs until it is interrupted, or until one of the clients is closed."""
+    """Copy the keys under `prefix` to another store, and then every later change, until it is interrupted or a store is closed.
+
+    >>> trimaran.recipes.copy_blocking(store, other_store, "config/")  # doctest: +SKIP
+
+    `dest_prefix` replaces the prefix, which by default stays the same. With `start_revision`, only the
+    changes from that revision on are copied. Raises WatchCompacted if changes are lost. `BlockingCopy`
+    also reports its progress.
+    """
     check_blocking(source, destination)
     to = _as_destination(source, destination)
     call = partial(copy, start_revision=start_revision, txn_ops_max=txn_ops_max)
@@ -148,6 +164,18 @@ class BlockingResolver(ValueAdapter[dict[bytes, Endpoint], Resolver]):
 
 
 class BlockingEndpointManager(Adapter[EndpointManager]):
+    """Registers and discovers the addresses of the service `target`.
+
+    >>> from trimaran.recipes import BlockingEndpointManager, Endpoint
+    >>> orders = BlockingEndpointManager(store, "shop/orders")
+    >>> with store.session() as session:
+    ...     _ = orders.add("shop/orders/1", Endpoint("10.0.0.1:80"), lease=session.lease_id)
+    ...     [each.address for each in orders.list().values()]
+    ['10.0.0.1:80']
+
+    Each key must begin with `{target}/`, or the call raises ValueError.
+    """
+
     def __init__(self, client: BlockingClient, target: str) -> None:
         check_blocking(client)
         self.binding = client.binding.view(lambda inner: EndpointManager(inner, target))
@@ -159,8 +187,8 @@ class BlockingEndpointManager(Adapter[EndpointManager]):
     list = blocking(EndpointManager.list)
     watch = entering(EndpointManager.watch, BlockingEndpointWatch)
 
+    @same_as(EndpointManager.resolver)
     def resolver(self) -> BlockingResolver:
-        """Same as EndpointManager.resolver. `with` is optional."""
         return BlockingResolver.of(FollowerBinding(self.binding, EndpointManager.resolver))
 
 
@@ -172,7 +200,17 @@ class BlockingCacheChanges(FollowerLoop[Event]):
 
 
 class BlockingCache(FollowerAdapter[Cache]):
-    """`with` is optional: the first use opens it. A peek does not call the server."""
+    """A local copy of the keys under `prefix`, which a watch keeps up to date.
+
+    >>> _ = store.put("config/port", b"8080")
+    >>> with trimaran.recipes.BlockingCache(store, "config/") as cache:
+    ...     cache.peek("config/port").kv.value
+    b'8080'
+
+    The `with` block is optional: the first use opens it. Opening raises TooLarge if the keys take more
+    than `size_bytes_max`. `history` is the number of changes that a slow reader of `changes` may fall
+    behind.
+    """
 
     def __init__(
         self,
@@ -198,6 +236,7 @@ class BlockingCache(FollowerAdapter[Cache]):
     def __len__(self) -> int:
         return len(self.inner)
 
+    @same_as(Cache.peek)
     def peek(self, key: KeyLike) -> Peek:
         bound = self.binding.current()
         bound.portal.check_open()
@@ -212,8 +251,8 @@ class BlockingCache(FollowerAdapter[Cache]):
     get = blocking(Cache.get)
     wait_revision = blocking(Cache.wait_revision)
 
+    @same_as(Cache.changes)
     def changes(self) -> BlockingCacheChanges:
-        """Same as Cache.changes."""
         changes = BlockingCacheChanges(self.portal, run_on_thread(self.portal, self.inner.changes))
         changes._follower = self
         return changes
@@ -229,14 +268,24 @@ class BlockingLeasingClient(BlockingClient):
 
     lease_id = Forwarded[int]()
 
+    @same_as(LeasingClient.owns)
     def owns(self, key: KeyLike) -> bool:
-        """Same as LeasingClient.owns."""
         return run_on_thread(self.portal, partial(self._leasing.owns, key))
 
 
 def leasing_blocking(
     client: BlockingClient, prefix: KeyLike, *, ttl_s: int | timedelta = TTL_S
 ) -> Entering[BlockingLeasingClient]:
-    """The blocking form of `leasing`. A read of an owned key calls into the client's thread but not the server."""
+    """Return a client that owns the keys that it reads, and serves them locally until another such client writes.
+
+    >>> _ = store.put("config", b"1")
+    >>> with trimaran.recipes.leasing_blocking(store, "_leasing/") as cached:
+    ...     cached.get("config").value, cached.owns("config")
+    (b'1', True)
+
+    Its reads are correct only if every writer uses a leasing client with the same `prefix`, under which
+    the owners are recorded. If this client dies, others wait up to `ttl_s`, 60 s by default, to write
+    its keys.
+    """
     check_blocking(client)
     return Entering(client.portal, partial(leasing, client.inner, prefix, ttl_s=ttl_s), BlockingLeasingClient)

@@ -9,7 +9,7 @@ from functools import partial
 
 from trimaran_client.background.calling import JobFunction
 from trimaran_client.blocking.acquiring import acquiring, releasing
-from trimaran_client.blocking.adapters import Adapter, Forwarded, blocking, on_thread, run_on_thread
+from trimaran_client.blocking.adapters import Adapter, Forwarded, blocking, on_thread, run_on_thread, same_as
 from trimaran_client.blocking.claiming import EnteredClaim
 from trimaran_client.blocking.handles import BlockingConsumer, drain_before_closing
 from trimaran_client.blocking.holding import Entering
@@ -27,6 +27,8 @@ from trimaran_client.requests import KeyLike
 
 
 class BlockingQueue(Adapter[Queue]):
+    """A first-in, first-out queue of values. `store.queue` has an example."""
+
     def __init__(self, client: Adapter[Client], name: KeyLike) -> None:
         check_blocking(client)
         self.binding = client.binding.view(lambda inner: Queue(inner, name))
@@ -36,6 +38,8 @@ class BlockingQueue(Adapter[Queue]):
 
 
 class BlockingPriorityQueue(Adapter[PriorityQueue]):
+    """A queue that delivers the value with the lowest priority number first. `store.priority_queue` has an example."""
+
     def __init__(self, client: Adapter[Client], name: KeyLike) -> None:
         check_blocking(client)
         self.binding = client.binding.view(lambda inner: PriorityQueue(inner, name))
@@ -45,7 +49,15 @@ class BlockingPriorityQueue(Adapter[PriorityQueue]):
 
 
 class BlockingJob(ClaimAdapter[Job]):
-    """A job that this consumer holds; see `Job`."""
+    """A job that you have taken from a work queue.
+
+    Like a lock, it has `held`, `fencing_token`, `lost`, `check` and `cancel_on_loss`.
+
+    Attributes:
+        value: the bytes that were passed to `enqueue`.
+        id: the same for each delivery, so that a consumer can detect a repeated one.
+        attempt: 1 for the first delivery.
+    """
 
     ack = blocking(Job.ack)
     release = releasing(Job.release)
@@ -59,7 +71,7 @@ class BlockingJob(ClaimAdapter[Job]):
 
 
 class BlockingWorkQueue(Adapter[WorkQueue]):
-    """`queue.enqueue(b"job")`, and `queue.consume(function)` or `with queue.take() as job:` in any thread or process."""
+    """A queue that keeps each job until some process has finished it. `store.work_queue` has an example, and the options."""
 
     def __init__(
         self,
@@ -85,12 +97,12 @@ class BlockingWorkQueue(Adapter[WorkQueue]):
         self.binding = client.binding.view(make)
         self._client = client
 
+    @same_as(WorkQueue.enqueue)
     def enqueue(self, value: bytes, *, delay_s: float | timedelta = 0) -> str:
-        """Add a job that is available after `delay_s`; returns its ID. A failed or interrupted call may have added it."""
         return self._client.run(self.inner._enqueue_with, value, delay_s)
 
+    @same_as(WorkQueue.take)
     def take(self, *, timeout_s: float | timedelta | None = None) -> Entering[BlockingJob]:
-        """Wait for a job, and hold it during a block. See `WorkQueue.take`."""
         portal, queue = self.portal, self.inner
 
         def make() -> Delivery:
@@ -105,7 +117,22 @@ class BlockingWorkQueue(Adapter[WorkQueue]):
         return Entering(portal, make, BlockingJob, partial(EnteredClaim, here=self._client.binding.current().here))
 
     def consume(self, function: Callable[[BlockingJob], object]) -> BlockingConsumer:
-        """Add a consumer; see `WorkQueue.consume`. Each job has a worker thread, where an async function runs under asyncio."""
+        """Add a consumer, which calls `function` with one job at a time, in the background.
+
+        >>> import queue
+        >>> emails, sent = store.work_queue("emails"), queue.Queue()
+        >>> consumer = emails.consume(lambda job: sent.put(job.value))
+        >>> _ = emails.enqueue(b"ada@example.org")
+        >>> sent.get()
+        b'ada@example.org'
+        >>> consumer.stop()
+
+        Each call is the body of a `take` block: a job is finished when the function returns, and is retried
+        if it raises. The consumer logs errors, and continues until `stop` or until the store closes. It
+        does not keep its program running: end a script with `consumer.wait()`.
+
+        Each job runs in a worker thread. An async function runs there under asyncio.
+        """
         called, portal = JobFunction(function, has_own_loop=True, is_consumer=True), self.portal
         drain_before_closing(portal, self.inner._client.backend)
         portal.keep_open()

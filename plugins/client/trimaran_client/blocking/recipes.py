@@ -33,6 +33,14 @@ T = TypeVar("T")
 
 
 class BlockingBarrier(Adapter[Barrier]):
+    """Makes processes wait from the time that one calls `hold` until any calls `release`.
+
+    >>> migrating = trimaran.recipes.BlockingBarrier(store, "barriers/migration")
+    >>> migrating.hold()
+    >>> migrating.release()
+    >>> migrating.wait(timeout_s=60)  # in the other processes
+    """
+
     def __init__(self, client: BlockingClient, name: KeyLike) -> None:
         check_blocking(client)
         self.binding = client.binding.view(lambda inner: Barrier(inner, name))
@@ -43,7 +51,14 @@ class BlockingBarrier(Adapter[Barrier]):
 
 
 class BlockingDoubleBarrier(ContextAdapter[DoubleBarrier], Adapter[DoubleBarrier]):
-    """`with BlockingDoubleBarrier(session, "phase", count=3):`, or `enter` and `leave`."""
+    """Makes `count` processes enter a block together, and leave it together. It also has `enter` and `leave`.
+
+    >>> with store.session() as session, trimaran.recipes.BlockingDoubleBarrier(session, "barriers/phase", count=1):
+    ...     print("all have arrived")
+    all have arrived
+
+    Entering raises BarrierFull if `count` others are already inside.
+    """
 
     def __init__(self, session: BlockingSession, name: KeyLike, count: int) -> None:
         check_blocking(session)
@@ -68,7 +83,27 @@ def stm_blocking(
     prefetch: Iterable[KeyLike] = (),
     attempts_max: int = ATTEMPTS_MAX,
 ) -> T:
-    """The blocking form of `stm`. `function(txn)` runs in the calling thread, once for each attempt."""
+    """Run `function(txn)`, and commit its puts and deletes together. If a key that it read has changed, run it again.
+
+    >>> def transfer(txn):
+    ...     txn.put("accounts/ada", b"%d" % (int(txn.get("accounts/ada") or 0) - 5))
+    ...     txn.put("accounts/grace", b"%d" % (int(txn.get("accounts/grace") or 0) + 5))
+    >>> trimaran.recipes.stm_blocking(store, transfer)
+    >>> store.get("accounts/grace").value
+    b'5'
+
+    It returns the function's result. The function runs in the calling thread, and must have no other
+    effects. If it raises an exception, nothing is written.
+
+    Args:
+        client: a blocking store.
+        function: takes a transaction, which has `get`, `put` and `delete`.
+        isolation: what the function can see of others' writes. By default, it sees all keys at one
+            revision.
+        prefetch: keys to read in one request before the function starts.
+        attempts_max: after this many conflicts, 64 by default, it raises TooManyConflicts. `stm` lists
+            the other errors.
+    """
     check_blocking(client)
     keys = tuple(prefetch)
 
@@ -82,13 +117,26 @@ def stm_blocking(
 
 
 def ordered_blocking(client: BlockingClient) -> BlockingClient:
-    """The blocking form of `ordered`: a client whose reads never return older state than earlier ones."""
+    """Return a view of the store whose serializable reads never return older data than earlier ones.
+
+    >>> steady = trimaran.recipes.ordered_blocking(store)
+    >>> steady.get("price", serializable=True) is None
+    True
+
+    A read raises OrderingViolation if no member has caught up.
+    """
     check_blocking(client)
     return BlockingClient.of(client.binding.view(ordered))
 
 
 def traced_blocking(client: BlockingClient, provider: TracerProvider | None = None) -> BlockingClient:
-    """The blocking form of `traced`: a client that creates an OpenTelemetry span for each call."""
+    """Return a view of the store that records each call as an OpenTelemetry span.
+
+    >>> traced = trimaran.recipes.traced_blocking(store)
+    >>> _ = traced.put("greeting", b"hello")
+
+    Without a `provider`, it uses the program's global one. Raises ImportError without the extra `otel`.
+    """
     check_blocking(client)
     return BlockingClient.of(client.binding.view(lambda inner: traced(inner, provider)))
 
@@ -101,7 +149,15 @@ def save_snapshot_blocking(
     progress: SnapshotProgress | None = None,
     encoder: SnapshotEncoder | None = None,
 ) -> SavedSnapshot:
-    """The blocking form of `save_snapshot`. Other threads can read `progress`."""
+    """Save the whole store to a file, from which `restore_snapshot` can make a new one.
+
+    >>> trimaran.recipes.save_snapshot_blocking(store, "backup.db").path.name
+    'backup.db'
+
+    `endpoint` selects the member, by default any. Other threads can read `progress`, and `encoder` can
+    encrypt the file. Raises SnapshotIncomplete, ApiError or OSError, and then leaves an older file at
+    `path` unchanged.
+    """
     check_blocking(client)
     return call_in(
         client.portal, save_snapshot, client.inner, path, endpoint=endpoint, progress=progress, encoder=encoder

@@ -21,11 +21,12 @@ from trimaran_client.blocking.adapters import (
     entering,
     is_lost,
     on_thread,
+    same_as,
 )
 from trimaran_client.blocking.holding import Losable, cancelling_on_loss
 from trimaran_client.client import Session
 from trimaran_client.kinds import check_blocking
-from trimaran_client.locks.claim import Claim
+from trimaran_client.locks.claim import Claim, Holder
 from trimaran_client.locks.election import Election, Leader, Leaders, Leadership
 from trimaran_client.locks.mutex import Mutex
 from trimaran_client.recipes.rwmutex import RWMutex
@@ -35,6 +36,12 @@ from trimaran_client.requests import Compare, KeyLike
 class _Claimed(Losable, Held, Protocol):
     """A lock, a leadership or a job."""
 
+    @property
+    def fencing_token(self) -> int: ...
+
+    @property
+    def held(self) -> Compare: ...
+
 
 H = TypeVar("H", bound=_Claimed)
 
@@ -43,22 +50,48 @@ class ClaimAdapter(Adapter[H]):
     """The common properties of locks, shared locks and leaderships."""
 
     key = Forwarded[bytes]()
-    fencing_token = Forwarded[int]()
-    held = Forwarded[Compare]()
+
+    @property
+    def fencing_token(self) -> int:
+        """A number that is higher for each later holder. Send it to another service, which should reject lower ones.
+
+        >>> with store.lock("locks/report") as lock:
+        ...     first = lock.fencing_token
+        >>> with store.lock("locks/report") as lock:
+        ...     lock.fencing_token > first
+        True
+
+        It is the create revision of the holder's key.
+        """
+        return self.inner.fencing_token
+
+    @property
+    def held(self) -> Compare:
+        """A condition for `store.txn`, which is true only while this is still the holder.
+
+        >>> with store.lock("locks/report") as lock:
+        ...     store.txn(compare=[lock.held], success=[trimaran.Put("report", b"monday")]).succeeded
+        True
+
+        It is not a bool: to ask now, use `lost` or `check`.
+        """
+        return self.inner.held
 
     @property
     def lost(self) -> bool:
+        """Whether it is known to be lost. It may be lost a moment later, so guard a write with `held` instead."""
         return is_lost(self)
 
+    @same_as(Holder.cancel_on_loss)
     def cancel_on_loss(self) -> AbstractContextManager[None]:
-        """Same as BlockingSession.cancel_on_loss, with LockLost or LeadershipLost."""
         return cancelling_on_loss(self.portal, self.inner)
 
 
 class BlockingMutex(ContextAdapter[Mutex], ClaimAdapter[Mutex]):
-    """`with session.lock("jobs") as lock:`, or `acquire`, `try_acquire` and `release`.
+    """The value of a `with store.lock(...)` block, and the result of `session.lock`.
 
-    Competing threads need a session each.
+    A paused process can lose the lock without noticing, so put `held` into the transaction that writes. Threads that compete for a
+    session's lock need a session each.
     """
 
     @property
@@ -85,6 +118,8 @@ class BlockingClaim(ClaimAdapter[Claim]):
 
 
 class BlockingLeadership(ClaimAdapter[Leadership]):
+    """The value of a `with election.campaign(...)` block. It has a lock's `held`, `fencing_token`, `lost` and `check`."""
+
     @property
     def session(self) -> BlockingSession:
         return BlockingSession(self.portal, cast(Session, self.inner.session))
@@ -109,6 +144,8 @@ class BlockingElection(Adapter[Election]):
 
 
 class BlockingSession(Adapter[Session]):
+    """A lease that is renewed during a block, with the locks and keys that depend on it. `store.session` has an example."""
+
     wait_lost = blocking(Session.wait_lost)
     check = on_thread(Session.check)
     orphan = releasing(Session.orphan)
@@ -134,7 +171,20 @@ class BlockingSession(Adapter[Session]):
 
 
 class BlockingRWMutex(Adapter[RWMutex]):
-    """`with rwmutex.read() as share:` or `with rwmutex.write() as lock:`, in any number of threads."""
+    """A lock that any number of readers can hold together, but a writer only alone.
+
+    >>> with store.session() as session:
+    ...     catalog = trimaran.recipes.BlockingRWMutex(session, "locks/catalog")
+    ...     with catalog.read(), catalog.read():
+    ...         print("two readers")
+    ...     with catalog.write():
+    ...         print("one writer")
+    two readers
+    one writer
+
+    Any number of threads can use it. A thread that holds one kind of lock, and asks for the other,
+    waits for ever.
+    """
 
     def __init__(self, session: BlockingSession, name: KeyLike) -> None:
         check_blocking(session)

@@ -6,7 +6,7 @@ from datetime import timedelta
 from functools import partial
 from typing import Any, TypeVar
 
-from trimaran_client.blocking.adapters import Adapter, Forwarded, IteratorAdapter
+from trimaran_client.blocking.adapters import Adapter, Forwarded, IteratorAdapter, same_as
 from trimaran_client.blocking.binding import Binding
 from trimaran_client.blocking.followers import FollowerBinding, ValueAdapter
 from trimaran_client.blocking.holding import Entering
@@ -72,44 +72,51 @@ class BlockingCodecView(Adapter[CodecView[V]]):
         self._client, self._codec = client, self.inner._codec
         self._is_thread_safe = type(self._codec).__module__ == Codec.__module__
 
+    @same_as(CodecView.get)
     def get(self, key: KeyLike) -> V | None:
         if not self._is_thread_safe:
             return call_in(self.portal, self.inner.get, key)
         kv = self._client.run(Client.get, key)
         return None if kv is None else decoded(self._codec, kv)
 
+    @same_as(CodecView.get_prefix)
     def get_prefix(self, prefix: KeyLike) -> dict[bytes, V]:
         return call_in(self.portal, self.inner.get_prefix, prefix)
 
+    @same_as(CodecView.put)
     def put(self, key: KeyLike, value: V, *, lease: int = 0, ttl_s: int | timedelta | None = None) -> PutResult:
         return call_in(self.portal, self.inner.put, key, value, lease=lease, ttl_s=ttl_s)
 
+    @same_as(CodecView.put_if_missing)
     def put_if_missing(self, key: KeyLike, value: V, *, lease: int = 0, ttl_s: int | timedelta | None = None) -> bool:
-        """Same as CodecView.put_if_missing."""
         return call_in(self.portal, self.inner.put_if_missing, key, value, lease=lease, ttl_s=ttl_s)
 
+    @same_as(CodecView.increment)
     def increment(self, key: KeyLike, by: int = 1, *, ttl_s: int | timedelta | None = None) -> int:
-        """Same as CodecView.increment."""
         return call_in(self.portal, self.inner.increment, key, by, ttl_s=ttl_s)
 
+    @same_as(CodecView.compare_and_set)
     def compare_and_set(self, key: KeyLike, expected: V | None, value: V) -> bool:
-        """Same as CodecView.compare_and_set."""
         return call_in(self.portal, self.inner.compare_and_set, key, expected, value)
 
+    @same_as(CodecView.delete)
     def delete(self, key: KeyLike) -> DeleteResult:
         return call_in(self.portal, self.inner.delete, key)
 
+    @same_as(CodecView.delete_prefix)
     def delete_prefix(self, prefix: KeyLike) -> DeleteResult:
         return call_in(self.portal, self.inner.delete_prefix, prefix)
 
+    @same_as(CodecView.watch)
     def watch(self, key: KeyLike, *, start_revision: int = 0) -> Entering[BlockingTypedWatch[V]]:
         make = partial(self.inner.watch, key, start_revision=start_revision)
         return Entering(self.portal, make, BlockingTypedWatch[V])
 
+    @same_as(CodecView.watch_prefix)
     def watch_prefix(self, prefix: KeyLike, *, start_revision: int = 0) -> Entering[BlockingTypedWatch[V]]:
         make = partial(self.inner.watch_prefix, prefix, start_revision=start_revision)
         return Entering(self.portal, make, BlockingTypedWatch[V])
 
+    @same_as(CodecView.live)
     def live(self, key: KeyLike, *, default: V | None = None) -> BlockingLive[V]:
-        """The key's latest valid value, kept up to date: `config = view.live("config")`. `with` is optional."""
         return BlockingLive.of(FollowerBinding(self.binding, lambda view: view.live(key, default=default)))

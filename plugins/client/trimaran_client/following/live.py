@@ -9,6 +9,7 @@ from trimaran_client.codec import Codec, decoded
 from trimaran_client.following.follower import ValueFollower
 from trimaran_client.locks.waiting import read_again
 from trimaran_client.log_relay import LOG
+from trimaran_client.named import Named
 from trimaran_client.requests import Get, fresh
 from trimaran_client.values import EventKind, KeyValue, StoreReplaced, WatchCompacted
 from trimaran_client.watching import outlasting
@@ -16,7 +17,7 @@ from trimaran_client.watching import outlasting
 V = TypeVar("V")
 
 
-class Live(ValueFollower[V]):
+class Live(Named, ValueFollower[V]):
     """`value` never waits, and works without a server. `async for value in live:` gives it now and after each change.
 
     A missing key has the value `default`. Entering raises the codec's error for an invalid value, and KeyError for a
@@ -35,6 +36,9 @@ class Live(ValueFollower[V]):
         #: What was read last, valid or not.
         self._seen: KeyValue | None = None
         self._generation = client.backend.generation
+
+    def _shown_name(self) -> bytes:
+        return self._key
 
     async def __aenter__(self) -> Live[V]:
         with self._lifetime.opening():

@@ -1,5 +1,8 @@
 """Sessions, and what they hold: locks, permits and leaderships.
 
+A *session* is a lease that the client keeps renewing. A *claim* is a key on that lease, which takes a place in a queue:
+whoever has the oldest key under a lock's name holds the lock. docs/design.md walks through one from start to end.
+
 states.py        the states of a claim
 cancelling.py    cancels a block of an asyncio task once
 loss.py          reports a loss, and cancels the blocks that depend on it
@@ -12,7 +15,7 @@ claim.py         a key whose create revision is a place in a queue
 entering.py      creates a claim's key
 block.py         a claim on a lease of its own, for one block
 mutex.py         a session's locks
-uses.py          the open blocks of a reusable lock
+open_blocks.py   the open blocks of a reusable lock
 lock.py          `client.lock`
 semaphore.py     permits
 election.py      leaderships

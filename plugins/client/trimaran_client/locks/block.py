@@ -1,9 +1,12 @@
-"""One use of `client.lock` or of `take`: a claim, on a lease that has no other user.
+"""The base of one `with` block of `client.lock` or of a work queue's `take`: a claim, on a lease that has no other user.
 
-Revoking that lease deletes the key of any request, even a late one. So the caller sends its requests itself, and an
-interruption only has to close the session. On a spare lease, the usual case needs no event loop, so a thread runs the
-methods that end in `_directly` itself (../blocking/claiming.py). `__aenter__` and `__aexit__` continue from any state in
-which those leave the claim.
+That private lease makes cleaning up simple. Suppose that a request to create the claim's key times out, and the server applies
+it later. Revoking the lease deletes the key if it exists, and makes the late request fail if it does not. So the caller sends
+its requests itself, without a background task, and an interruption only has to close the session.
+
+On a spare lease (spare_leases.py), the usual case needs no event loop, so a thread runs the methods that end in `_directly`
+itself (../blocking/claiming.py). If the lock turns out to be taken, or the request fails, `__aenter__` and `__aexit__` continue
+from any state in which those methods leave the claim.
 """
 
 from __future__ import annotations

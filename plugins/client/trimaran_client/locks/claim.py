@@ -1,10 +1,13 @@
-"""A claim: a key with a session's lease, whose create revision is its place in a queue.
+"""A client's place in the queue for a lock, a permit, a leadership or a job. This module calls that a *claim*.
 
-A lock or a leadership is a claim that has become the first. states.py has its states.
+A claim is a key with a session's lease. Its create revision is its place: of the keys `jobs/a1` at revision 7 and `jobs/b2`
+at revision 9, the first holds the lock "jobs", and the second waits. entering.py creates the key. This module waits for the
+claim's turn, notices its loss, and deletes it. states.py has its states.
 
-Invariants: after `leave`, the key is deleted, however late the server applies a request
-(leftovers.py). `check` fails from the moment at which the key may be gone: when its deletion is requested, or the
-lease's time has passed. A claim whose key was deleted is lost permanently, even if another client creates it again.
+Invariants: after `leave`, the key is deleted, however late the server applies a request (leftovers.py). `check` fails from
+the moment at which the key may be gone: when its deletion is requested, or the lease's time has passed. A claim whose key
+was deleted is lost permanently, even if another client creates it again, because someone else may have held the lock in
+between.
 """
 
 from __future__ import annotations
@@ -29,12 +32,13 @@ from trimaran_client.locks.spare_leases import UNWATCHED_S
 from trimaran_client.locks.states import LEAVING, State, moved
 from trimaran_client.locks.waiting import read_again, until_deleted, until_first
 from trimaran_client.log_relay import LOG
+from trimaran_client.named import Named
 from trimaran_client.requests import Compare, Delete, Get, Key, Op, SortBy, Txn
 from trimaran_client.system import SYSTEM
 from trimaran_client.values import KeyValue, TxnResult
 
 
-class Claim:
+class Claim(Named):
     """A place in a queue. `lost_error` is the error class for its loss, `what` its name in error messages."""
 
     def __init__(
@@ -51,6 +55,9 @@ class Claim:
         self._watching: anyio.CancelScope | None = None
         if create_revision:
             self._created(create_revision)
+
+    def _shown_name(self) -> str:
+        return self._what
 
     def _move_to(self, state: State) -> None:
         self._state = moved(self._state, state)
@@ -228,7 +235,7 @@ class Claim:
 
 
 class Holder(ABC):
-    """What a lock and a leadership offer of their claim."""
+    """The attributes that a Mutex and a Leadership share. Each passes the call on to its claim."""
 
     _claim: Claim | None
 
@@ -237,25 +244,63 @@ class Holder(ABC):
 
     @property
     def key(self) -> bytes:
+        """The key in the store that stands for this holder."""
         return self._held().key
 
     @property
     def fencing_token(self) -> int:
-        """The create revision of its key: higher for each later holder."""
+        """A number that is higher for each later holder. Send it to another service, which should reject lower ones.
+
+        >>> with store.lock("locks/report") as lock:
+        ...     first = lock.fencing_token
+        >>> with store.lock("locks/report") as lock:
+        ...     lock.fencing_token > first
+        True
+
+        It is the create revision of the holder's key.
+        """
         return self._held().create_revision
 
     @property
     def held(self) -> Compare:
-        """True as long as it is held: `await client.txn(compare=[lock.held], success=[...])` writes only then."""
+        """A condition for `store.txn`, which is true only while this is still the holder.
+
+        >>> with store.lock("locks/report") as lock:
+        ...     store.txn(compare=[lock.held], success=[trimaran.Put("report", b"monday")]).succeeded
+        True
+
+        It is not a bool: to ask now, use `lost` or `check`.
+        """
         return self._held().held
 
     async def wait_lost(self) -> None:
+        """Wait until it is lost.
+
+        >>> with store.lock("locks/report") as lock:
+        ...     _ = store.delete(lock.key)  # as an operator might
+        ...     lock.wait_lost()
+        ...     lock.lost
+        True
+        """
         await self._held().wait_lost()
 
     def check(self) -> None:
-        """Raise LockLost or LeadershipLost if it is lost."""
+        """Raise LockLost or LeadershipLost if it is lost. Call this now and then in long work, to stop early.
+
+        >>> with store.lock("locks/report") as lock:
+        ...     for page in range(3):
+        ...         lock.check()
+        """
         self._held().check()
 
     def cancel_on_loss(self) -> AbstractContextManager[anyio.CancelScope]:
-        """`with lock.cancel_on_loss():` cancels the block at a loss, and then raises LockLost or LeadershipLost."""
+        """Interrupt a block if this is lost, and raise LockLost or LeadershipLost from it.
+
+        >>> with store.lock("locks/report") as lock, lock.cancel_on_loss():
+        ...     _ = store.put("progress", b"1")
+
+        An async task is cancelled at its next `await`. A thread is interrupted only in a call to the store,
+        so call `check` in a long computation. A request that was already sent may still take effect: to
+        prevent that, use `held`.
+        """
         return self._held().cancel_on_loss()

@@ -23,6 +23,7 @@ from trimaran_client.locks.entering import enter
 from trimaran_client.locks.session import TTL_S, BaseSession, SessionClient
 from trimaran_client.locks.states import State
 from trimaran_client.locks.waiting import read_again
+from trimaran_client.named import Named
 from trimaran_client.requests import KeyLike, Put, encode_key
 from trimaran_client.timeouts import one_call
 from trimaran_client.values import EventKind, KeyValue
@@ -49,8 +50,8 @@ class Leader:
         return cls(kv.value, kv.key, kv.create_revision, kv.lease)
 
 
-class Election:
-    """`async with client.election("db").campaign(b"me") as leadership:`; others call `leader()` or `observe()`."""
+class Election(Named):
+    """Makes one of several processes the leader, and tells the others which one it is. `store.election` has an example."""
 
     def __init__(self, client: SessionClient, name: KeyLike, *, session: BaseSession | None = None) -> None:
         check_async(client)
@@ -58,14 +59,29 @@ class Election:
         self.session = session
         self.prefix = encode_key(name) + b"/"
 
+    def _shown_name(self) -> bytes:
+        return self.prefix[:-1]
+
     def campaign(
         self, value: bytes, *, ttl_s: int | timedelta = TTL_S, timeout_s: float | timedelta | None = None
     ) -> Campaign:
-        """Wait to become the leader, lead during the block, then resign.
+        """Wait to become the leader, lead during the block, and then resign. Candidates lead in the order in which they came.
 
-        Without a session, one is created with `ttl_s`. Entering raises TimeoutError after `timeout_s`, and SessionLost
-        or LeadershipLost if it can no longer become the leader. If the session already has a key in the election, it
-        keeps its place, and proclaims `value` if the old value differs.
+        >>> with store.election("locks/primary").campaign(b"10.0.0.7:8000", timeout_s=5) as leadership:
+        ...     store.txn(compare=[leadership.held], success=[trimaran.Put("epoch", b"2")]).succeeded
+        True
+
+        With an async store, use `async with`.
+
+        Args:
+            value: what `leader` tells the others, such as this process's address.
+            ttl_s: how long it stays the leader if it stops renewing, 60 s by default. An election of a
+                session has the session's TTL instead.
+            timeout_s: how long to wait. By default, there is no limit; 0 tries once.
+
+        Entering raises TimeoutError after `timeout_s`, and SessionLost or LeadershipLost if it can no
+        longer become the leader. If the session already has a key in the election, it keeps its place, and
+        proclaims `value` if the old value differs.
         """
         return Campaign(self, value, whole_seconds(ttl_s), seconds(timeout_s))
 
@@ -80,14 +96,30 @@ class Election:
         return Campaign(self, None, TTL_S, None, fencing_token)
 
     async def leader(self) -> Leader:
-        """The current leader. Raises ElectionNoLeader if there is none."""
+        """Read who leads now. Raises ElectionNoLeader if nobody does.
+
+        >>> election = store.election("locks/primary")
+        >>> with election.campaign(b"ada"):
+        ...     election.leader().value
+        b'ada'
+        """
         page = await self.client.request(first_of(self.prefix))
         if not page.kvs:
             raise ElectionNoLeader
         return Leader.of(page.kvs[0])
 
     def observe(self) -> Leaders:
-        """The current leader, if there is one, then each new leader and each new value: `async for leader in ...`."""
+        """Iterate over the current leader, if there is one, and then over each new leader and each new value.
+
+        >>> election = store.election("locks/primary")
+        >>> with election.campaign(b"ada"):
+        ...     for leader in election.observe():  # waits for the next change
+        ...         print(leader.value)
+        ...         break
+        b'ada'
+
+        With an async store, use `async for`.
+        """
         return Leaders(self.client, self.prefix)
 
     @property
@@ -95,14 +127,24 @@ class Election:
         return f"election {self.prefix[:-1].decode(errors='backslashreplace')}"
 
 
-class Leadership(Holder):
+class Leadership(Named, Holder):
     """A won election. For safe writes, also compare `held` in the transaction, or pass on the `fencing_token`."""
 
     def __init__(self, claim: Claim) -> None:
         self._claim: Claim = claim
 
+    def _shown_name(self) -> bytes:
+        return self._claim.key.rpartition(b"/")[0]
+
     async def proclaim(self, value: bytes) -> None:
-        """Change the leader's value. Raises LeadershipLost if it is no longer the leader."""
+        """Change the value that others see of the leader. Raises LeadershipLost if this is no longer the leader.
+
+        >>> election = store.election("locks/primary")
+        >>> with election.campaign(b"starting") as leadership:
+        ...     leadership.proclaim(b"ready")
+        ...     election.leader().value
+        b'ready'
+        """
         claim = self._claim
         if claim.left:
             claim.lose("it was given up")

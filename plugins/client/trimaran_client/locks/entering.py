@@ -1,4 +1,11 @@
-"""Creates the key of a claim. An attempt that is cancelled, rejected or timed out leaves no key behind.
+"""Creates the key of a claim, which puts a client into the queue for a lock.
+
+One transaction puts the key, and reads the oldest key under the lock's name. If that is the new key, the lock is held after
+one round trip.
+
+An attempt that is cancelled, rejected or timed out must leave no key behind, because that key would block everyone for as
+long as its lease is renewed. For example, if the caller is cancelled while the request is in flight, a background task waits
+for the response, and deletes the key. If no response ever arrives, leftovers.py watches for the key.
 
 Source: etcd client/v3/concurrency/mutex.go, election.go and client/v3/experimental/recipes/key.go (keys and their order).
 """
@@ -43,8 +50,11 @@ class Entered:
     found: KeyValue | None
 
 
-class Entry:
-    """A claim under `prefix`, with the same key as Go's clients: the lease's id in hex. An existing key is reused."""
+class ClaimRequest:
+    """A claim under `prefix` whose key is yet to be created: send `transaction()`, and pass its result to `apply`.
+
+    The key ends in the lease's ID in hex, as with Go's clients. If it exists already, it is reused.
+    """
 
     def __init__(
         self, session: BaseSession, prefix: bytes, value: bytes, lost_error: type[ApiError], what: str
@@ -52,7 +62,7 @@ class Entry:
         self.claim = Claim(session, prefix + b"%x" % session._lease.id, 0, lost_error, what)
         self._prefix, self._value = prefix, value
 
-    def request(self, *, only_first: bool = False) -> Txn:
+    def transaction(self, *, only_first: bool = False) -> Txn:
         key, first = self.claim.key, first_of(self._prefix)
         is_free = (Key.prefix(self._prefix) if only_first else Key(key)).create_revision == 0
         return Txn((is_free,), (Put(key, self._value, self.claim._lease_id), first), (Get(key), first))
@@ -76,9 +86,9 @@ async def enter(
     *,
     only_first: bool = False,
 ) -> Entered | None:
-    """Create an Entry. With `only_first`, that happens only if there is no other key; otherwise the result is None."""
-    entry = Entry(session, prefix, value, lost_error, what)
-    return entry.apply(await create(entry.claim, entry.request(only_first=only_first)), only_first=only_first)
+    """Create a claim. With `only_first`, that happens only if there is no other key; otherwise the result is None."""
+    request = ClaimRequest(session, prefix, value, lost_error, what)
+    return request.apply(await create(request.claim, request.transaction(only_first=only_first)), only_first=only_first)
 
 
 async def enter_unique(session: BaseSession, prefix: bytes, lost_error: type[ApiError], what: str) -> Claim:

@@ -1,4 +1,8 @@
-"""`client.lock`: one object for any number of uses. Each use has its own session, so uses take turns as processes do."""
+"""The lock that `client.lock` returns: one object that any number of tasks can enter, any number of times.
+
+Each `async with` makes a LockBlock, which opens a session of its own, and acquires a Mutex (mutex.py) in it. So two tasks of
+one process wait for each other in the store, exactly as two processes do, and get the lock in the same fair order.
+"""
 
 from __future__ import annotations
 
@@ -24,11 +28,12 @@ from trimaran_client.kinds import check_async
 from trimaran_client.lifetime import Lifetime
 from trimaran_client.locks.block import ClaimBlock
 from trimaran_client.locks.deadline import responding_within
-from trimaran_client.locks.entering import NO_ATTEMPT, Entry
+from trimaran_client.locks.entering import NO_ATTEMPT, ClaimRequest
 from trimaran_client.locks.mutex import Mutex, encode_label
+from trimaran_client.locks.open_blocks import OpenBlock, OpenBlocks
 from trimaran_client.locks.session import TTL_S, BaseSession, SessionClient, SessionLost
 from trimaran_client.locks.states import State
-from trimaran_client.locks.uses import Use, Uses
+from trimaran_client.named import Named
 from trimaran_client.namespace import unwrapped
 from trimaran_client.requests import KeyLike, encode_key
 from trimaran_client.tasks import task_identity
@@ -48,9 +53,12 @@ class Contender:
 
 
 class LockBlock(ClaimBlock[Mutex]):
-    """One use of a Lock. Entering raises the errors of `Mutex.acquire`."""
+    """One `with` block of a Lock: it opens a session, acquires a Mutex, and afterwards ends both.
 
-    _entry: Entry | None = None
+    Entering raises the errors of `Mutex.acquire`.
+    """
+
+    _request: ClaimRequest | None = None
 
     def __init__(
         self,
@@ -65,16 +73,16 @@ class LockBlock(ClaimBlock[Mutex]):
         self._name, self._label = encode_key(name), label
         self._lifetime = Lifetime("lock's block", "client.lock(...)")
 
-    def _record(self, session: BaseSession) -> Entry:
+    def _record(self, session: BaseSession) -> ClaimRequest:
         self._mutex = Mutex(session, self._name, label=self._label)
-        self._entry = entry = self._mutex._new_entry()
-        return entry
+        self._request = request = self._mutex._new_request()
+        return request
 
     async def enter_directly(self, session: BaseSession, backend: Backend) -> Mutex | None:
-        entry = self._record(session)
-        entry.apply(await backend.txn(entry.request()))
-        self._mutex._claim = entry.claim
-        return self._mutex if entry.claim._state is State.HELD else None
+        request = self._record(session)
+        request.apply(await backend.txn(request.transaction()))
+        self._mutex._claim = request.claim
+        return self._mutex if request.claim._state is State.HELD else None
 
     async def __aenter__(self) -> Mutex:
         what = f"lock {self._name.decode(errors='backslashreplace')} was not acquired"
@@ -92,10 +100,10 @@ class LockBlock(ClaimBlock[Mutex]):
         earlier, self.attempt = self.attempt, NO_ATTEMPT
         try:
             await anyio.lowlevel.checkpoint_if_cancelled()
-            entry = self._entry or self._record(session)
-            await self._mutex._acquire(entry, self.timeout_s, earlier)
+            request = self._request or self._record(session)
+            await self._mutex._acquire(request, self.timeout_s, earlier)
         except BaseException as error:
-            self.session = self._entry = None
+            self.session = self._request = None
             session._retire_lease()
             with shared_deadline(self.client.backend, max_s=0 if isinstance(error, DeadlineExceeded) else inf):
                 await session.__aexit__(type(error), error, None)
@@ -122,10 +130,10 @@ class LockBlock(ClaimBlock[Mutex]):
             await self._mutex.session.close_after(release(), error)
 
 
-class Lock:
-    """`async with lock as held:` in any number of tasks, or a decorator for an async function.
+class Lock(Named):
+    """A lock for any number of processes, threads and tasks. `store.lock` has an example, and the errors of entering it.
 
-    Entering raises the errors of `Mutex.acquire`, or RuntimeError if this task already holds the lock.
+    The block's value is a Mutex, with `held`, `fencing_token`, `lost` and `check`.
     """
 
     def __init__(
@@ -144,19 +152,22 @@ class Lock:
         self._target = unwrapped(client.backend, self._name)
         self._once = partial(LockBlock, client, name, ttl_s=whole_seconds(ttl_s), timeout_s=timeout_s, label=label)
         what = f"lock {self._name.decode(errors='backslashreplace')}"
-        self._uses: Uses[Any] = Uses(what, has_timeout=timeout_s is not None)
+        self._open_blocks: OpenBlocks[Any] = OpenBlocks(what, has_timeout=timeout_s is not None)
+
+    def _shown_name(self) -> bytes:
+        return self._name
 
     async def __aenter__(self) -> Mutex:
-        use = Use(self._once(), task_identity(), sys._getframe(1), self._target)
-        self._uses.check_not_nested(use)
+        use = OpenBlock(self._once(), task_identity(), sys._getframe(1), self._target)
+        self._open_blocks.check_not_nested(use)
         mutex = await use.block.__aenter__()
-        self._uses.add(use)
+        self._open_blocks.add(use)
         return mutex
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        await self._uses.pop(task_identity(), sys._getframe(1)).__aexit__(kind, error, trace)
+        await self._open_blocks.pop(task_identity(), sys._getframe(1)).__aexit__(kind, error, trace)
 
     def __call__(self, function: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, Coroutine[Any, Any, T]]:
         """Hold the lock during each call of `function`."""
@@ -171,11 +182,21 @@ class Lock:
         return call
 
     async def holder(self) -> Contender | None:
-        """Who holds the lock now, in any process; None if it is free."""
+        """Read who holds the lock now, in any process; None if it is free.
+
+        >>> lock = store.lock("locks/report", label="billing")
+        >>> with lock:
+        ...     lock.holder().label
+        'billing'
+        """
         return next(iter(await self._contenders(1)), None)
 
     async def waiters(self) -> list[Contender]:
-        """Who waits for the lock, in the order in which they will get it."""
+        """Read who waits for the lock, in the order in which they will get it.
+
+        >>> store.lock("locks/report").waiters()
+        []
+        """
         return (await self._contenders(0))[1:]
 
     async def _contenders(self, limit: int) -> list[Contender]:

@@ -1,4 +1,8 @@
-"""The loss of a lock or another held object: reported once, to all tasks that check it or wait for it.
+"""Records that a lock, session or job is lost, and tells everyone who checks it, waits for it, or is in `cancel_on_loss`.
+
+A loss usually arrives through `report`, from a task that watches the key or the lease. But after a pause of the process, the
+program may call `check` before any task has run. So `check` also asks `unreported`, which compares the lease's deadline with the
+clock.
 
 Owns the event and the cancel scopes; does not know what is lost or who reports it.
 Invariant: it happens at most once, and the first report's message is kept. Used in one event loop, except

@@ -1,8 +1,11 @@
-"""A lock for processes that share a store: the client with the oldest key under the lock's name holds it.
+"""A lock on a session: the client with the oldest key under the lock's name holds it.
 
-Built on claims (claim.py). Compatible with Go's concurrency.Mutex and `etcdctl lock`: the keys are `{name}/{lease id in
-hex}`, in the order of their create revisions, and each client waits for the key just before its own. So a lock called
-"a" also counts the keys of a lock called "a/b", as with etcd's clients.
+To acquire the lock "jobs", a client puts the key `jobs/{lease ID in hex}`, which is its claim (claim.py). If an older key
+exists there, it waits until the key just before its own is deleted, and then looks again. To release the lock, it deletes
+its key. If it dies, the end of its lease does that.
+
+Go's concurrency.Mutex and `etcdctl lock` use the same keys. As with them, a lock called "a" also counts the keys of a lock
+called "a/b".
 
 Invariants: one `Mutex` holds the lock at most once, and one session at most once per name; an attempt that does not get
 the lock leaves no key.
@@ -21,9 +24,10 @@ from trimaran_client.kinds import check_async
 from trimaran_client.lifetime import NotOpen
 from trimaran_client.locks.claim import Claim, Holder
 from trimaran_client.locks.deadline import waiting_for
-from trimaran_client.locks.entering import Attempt, Entry, create, enter
+from trimaran_client.locks.entering import Attempt, ClaimRequest, create, enter
 from trimaran_client.locks.session import BaseSession
 from trimaran_client.locks.states import State
+from trimaran_client.named import Named
 from trimaran_client.requests import KeyLike, encode_key
 from trimaran_client.system import SYSTEM
 
@@ -33,18 +37,18 @@ class LockLost(ApiError):
 
 
 def encode_label(label: str | None) -> bytes:
-    """The value of a lock's key. By default, it names this host and process."""
+    """The value of a lock's key. By default, it names this machine and process."""
     if not isinstance(label, str | None):
         raise TypeError(f"label must be a str, got {type(label).__name__}")
     return (SYSTEM.process_label() if label is None else label).encode(errors="backslashreplace")
 
 
-class Mutex(Holder):
-    """`async with session.lock("jobs") as lock:`, or `acquire`, `try_acquire` and `release`.
+class Mutex(Named, Holder):
+    """The value of a `with store.lock(...)` block, and the result of `session.lock`.
 
     Holding the lock does not make writes safe, because this process may be paused for longer than the lease lasts. Put
     `lock.held` into the transaction that writes, or pass `lock.fencing_token` to a service that rejects lower tokens.
-    Not reentrant. Tasks that compete for a lock need a session each.
+    Not reentrant. Threads or tasks that compete for a session's lock need a session each.
     """
 
     def __init__(self, session: BaseSession, name: KeyLike, *, label: str | None = None) -> None:
@@ -53,6 +57,9 @@ class Mutex(Holder):
         self._label = encode_label(label)
         self._prefix = encode_key(name) + b"/"
         self._claim: Claim | None = None
+
+    def _shown_name(self) -> bytes:
+        return self._prefix[:-1]
 
     async def __aenter__(self) -> Mutex:
         await self.acquire()
@@ -71,29 +78,42 @@ class Mutex(Holder):
             await claim.abandon(error)
 
     async def acquire(self, *, timeout_s: float | timedelta | None = None) -> None:
-        """Wait until the lock is held.
+        """Wait until the lock is held, for code that cannot use a `with` block.
 
-        Raises TimeoutError after `timeout_s`; with 0, it tries once. Raises SessionLost or LockLost if it cannot be
-        held. If it fails or is cancelled, it deletes its key: before it returns, unless the server is slow.
+        >>> with store.session() as session:
+        ...     lock = session.lock("locks/report")
+        ...     lock.acquire(timeout_s=5)
+        ...     lock.release()
+
+        Raises TimeoutError after `timeout_s`, which by default has no limit; with 0, it tries once. Raises
+        SessionLost or LockLost if it cannot be held. If it fails or is cancelled, it deletes its key:
+        before it returns, unless the server is slow.
         """
         self._check_not_held()
-        await self._acquire(self._new_entry(), seconds(timeout_s))
+        await self._acquire(self._new_request(), seconds(timeout_s))
         undo_if_missed(self.release)
 
-    def _new_entry(self) -> Entry:
-        return Entry(self.session, self._prefix, self._label, LockLost, self._what)
+    def _new_request(self) -> ClaimRequest:
+        return ClaimRequest(self.session, self._prefix, self._label, LockLost, self._what)
 
-    async def _acquire(self, entry: Entry, timeout_s: float | None, earlier: Attempt | None = None) -> None:
+    async def _acquire(self, request: ClaimRequest, timeout_s: float | None, earlier: Attempt | None = None) -> None:
         """Continue from the claim's state until it is held."""
-        claim, what = entry.claim, f"{self._what} was not acquired"
+        claim, what = request.claim, f"{self._what} was not acquired"
         async with waiting_for(timeout_s, what, self.session.client, self._prefix) as ends_at:
             if claim._state is State.CREATING:
-                entry.apply(await create(claim, entry.request(), earlier))
+                request.apply(await create(claim, request.transaction(), earlier))
             await claim._wait_or_leave(self._prefix, ends_at)
             self._claim = claim
 
     async def try_acquire(self) -> bool:
-        """Whether the lock is held now. If another client holds it or waits for it, nothing is written."""
+        """Take the lock if it is free, and return whether it is held now.
+
+        >>> with store.session() as session:
+        ...     session.lock("locks/report").try_acquire()
+        True
+
+        If another client holds it or waits for it, nothing is written.
+        """
         self._check_not_held()
         entered = await enter(self.session, self._prefix, self._label, LockLost, self._what, only_first=True)
         if entered is None:

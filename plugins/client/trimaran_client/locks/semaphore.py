@@ -21,13 +21,14 @@ from trimaran_client.locks.entering import enter_unique
 from trimaran_client.locks.mutex import LockLost
 from trimaran_client.locks.session import BaseSession
 from trimaran_client.locks.waiting import read_again, warn_of_ordinary_key
+from trimaran_client.named import Named
 from trimaran_client.requests import Get, KeyLike, encode_key, prefix_bounds
 from trimaran_client.timeouts import WaitOver, shared_deadline
 from trimaran_client.values import RangePage, WatchCompacted
 from trimaran_client.watching import outlasting
 
 
-class Permit:
+class Permit(Named):
     """Holds one of a semaphore's permits during its block. Gives the Claim, which has the attributes of a lock.
 
     Entering raises TimeoutError after `timeout_s`, SessionLost or LockLost. With `timeout_s` 0, it tries once.
@@ -49,6 +50,9 @@ class Permit:
         self._what = f"semaphore {self._name.decode(errors='backslashreplace')}"
         self._lifetime = Lifetime("permit", "client.semaphore(...)")
         self._held = AsyncExitStack()
+
+    def _shown_name(self) -> bytes:
+        return self._name
 
     async def __aenter__(self) -> Claim:
         with self._lifetime.opening(), responding_within(self._timeout_s, f"{self._what} was not acquired"):

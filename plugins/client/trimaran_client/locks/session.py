@@ -1,7 +1,10 @@
-"""A session: a lease that is renewed during a block, with the locks, leaderships and other keys that depend on it.
+"""A session keeps a lease alive during a block, and tells the locks and leaderships on that lease when it is lost.
 
-Owns the tasks that detect the loss of the lease and of claims (claim.py), and that end with the block. leasing.py
-renews the lease, and leftovers.py deletes the keys that no claim wants.
+For example, a program holds two locks in one session, and is then cut off for longer than the TTL. leasing.py reports that
+the lease has run out, and this module marks both claims (claim.py) as lost, which cancels their `cancel_on_loss` blocks.
+
+It owns the tasks that watch the lease and the claims' keys, which end with the block. leftovers.py deletes the keys that no
+claim wants.
 
 Invariants: an exception of the body is raised unchanged, never in a group. If the lease is lost, all claims of the
 session are lost permanently, even if the session restarts with a new lease. No two claims of one session have the same
@@ -30,6 +33,7 @@ from trimaran_client.lifetime import Lifetime
 from trimaran_client.locks.leftovers import Leftovers
 from trimaran_client.locks.loss import Loss
 from trimaran_client.locks.spare_leases import ReusableLease
+from trimaran_client.named import Named
 from trimaran_client.outage import RETRY_S, retry_during_outage
 from trimaran_client.tasks import Tasks
 from trimaran_client.timeouts import shared_deadline
@@ -55,7 +59,7 @@ class Dependent(Protocol):
     def session_lost(self, text: str) -> None: ...
 
 
-class BaseSession:
+class BaseSession(Named):
     """The part of `Session` that locks and elections are built from."""
 
     def __init__(self, client: BaseClient, *, ttl_s: int | timedelta = TTL_S, lease_id: int = 0) -> None:
@@ -70,6 +74,9 @@ class BaseSession:
         self.leftovers = Leftovers(client, self._tasks, self._claims)
         #: The tasks that wait for `_start_tasks`; None if tasks start immediately.
         self._unstarted: list[Callable[[], Coroutine[Any, Any, None]]] | None = None
+
+    def _shown_name(self) -> str | None:
+        return self._lease._shown_name()
 
     @cached_property
     def _restarting(self) -> anyio.Lock:
@@ -106,6 +113,7 @@ class BaseSession:
 
     @property
     def lease_id(self) -> int:
+        """The ID to pass as `lease` for a key that should end with the session."""
         self._retire_lease()  # the caller may attach keys, which must end with this session
         return self._lease.id
 
@@ -119,6 +127,7 @@ class BaseSession:
         return self._loss.happened or (not self._lifetime.is_closed and self._lease.lost)
 
     async def wait_lost(self) -> None:
+        """Wait until the session is lost."""
         if not self._loss.happened:
             self._lifetime.check()
         await self._loss.wait()
@@ -160,8 +169,14 @@ class BaseSession:
     async def restart(self) -> None:
         """Start over after a loss, with a new lease of the same TTL. Does nothing if the lease exists and is renewed.
 
-        Waits until the cluster responds. `lease_id` changes, and the new lease has no keys: acquire locks, campaign and
-        put keys again. Raises ApiError if no lease is granted, or if the result is unknown.
+        >>> with store.session() as session:
+        ...     store.lease_revoke(session.lease_id)  # as after a long outage
+        ...     session.restart()
+        ...     session.lost
+        False
+
+        Waits until the cluster responds. `lease_id` changes, and the new lease has no keys: acquire locks,
+        campaign and put keys again. Raises ApiError if no lease is granted, or if the result is unknown.
         """
         self._lifetime.check()
         if self.orphaned:

@@ -1,7 +1,9 @@
-"""Passes a lease from one lock or job to the next, which saves granting and revoking it.
+"""Makes locks and jobs that follow each other quickly cheaper, by passing a lease from one to the next.
 
-A lease retires soon after it was granted, or when its client closes. So each user starts with nearly the whole TTL, and an
-idle client renews nothing. A lease is kept only if uses follow each other that quickly.
+A lock normally takes four writes: grant a lease, put the key, delete it, and revoke the lease. On a spare lease, it takes two.
+
+A lease retires soon after it was granted, or when its client closes: one with a TTL of 60 s is reused for 6 s. So each user
+starts with nearly the whole TTL, and an idle client renews nothing. A lease is kept only if uses follow each other that quickly.
 
 Invariant: a lease has one user at a time, so revoking it still ends exactly one lock or job. Threads take and return
 leases without a lock, because a signal handler may interrupt them at any point, and may call the client.

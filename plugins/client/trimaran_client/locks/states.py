@@ -1,7 +1,10 @@
 """The states of a claim (claim.py): a lock, a permit, a leadership, a job or a periodic run. Pure.
 
-A claim changes its state before it sends a request, so the state says what an interruption may have left behind.
-Being lost is not a state (loss.py): it can happen in any of them, it outlasts the release, and another thread reports it.
+A lock goes through CREATING, WAITING, HELD, RELEASING and RELEASED. The other states are for acknowledging a job.
+
+A claim changes its state before it sends a request, so the state says what an interruption may have left behind: in RELEASING,
+for example, the key may or may not exist. Being lost is not a state (loss.py): it can happen in any of them, it outlasts the
+release, and another thread reports it.
 """
 
 from __future__ import annotations

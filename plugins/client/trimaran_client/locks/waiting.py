@@ -1,4 +1,8 @@
-"""Waits until keys are deleted or put. A watch starts right after the revision that was read.
+"""The waits of locks, elections and barriers: until a key is deleted, or put.
+
+Each reads the store, and then watches from the revision after that read, so no change in between is missed. A waiter for a
+lock watches only the key just before its own. With A holding and B and C waiting, A's release therefore wakes only B. If B gives
+up instead, C wakes, finds A still ahead, and watches A's key.
 
 Every wait survives compactions and outages, and can be cancelled. It raises WaitOver at `ends_at` (deadline.py).
 Source: etcd client/v3/concurrency/key.go (which key is waited for, so that one deletion wakes one waiter).

@@ -13,6 +13,7 @@ from trimaran_client.forking import Process
 from trimaran_client.kinds import check_async
 from trimaran_client.locks.mutex import encode_label
 from trimaran_client.locks.session import TTL_S, SessionClient
+from trimaran_client.named import Named
 from trimaran_client.periodic.record import LastRun, Record
 from trimaran_client.periodic.schedule import NextTime, Schedule
 from trimaran_client.periodic.worker import JobSettings, Worker
@@ -23,8 +24,8 @@ from trimaran_client.workers import checked_stop_timeout
 F = TypeVar("F", bound=Callable[..., object])
 
 
-class PeriodicJob(Handle):
-    """The result of `client.periodic`. As a decorator, it is the same as `start`."""
+class PeriodicJob(Named, Handle):
+    """A job that runs once in each period. `store.periodic` has an example. As a decorator, it is the same as `start`."""
 
     def __init__(
         self,
@@ -46,6 +47,9 @@ class PeriodicJob(Handle):
         if not (isinstance(self._settings.ttl_s, int) and self._settings.ttl_s > 0):
             raise ValueError(f"ttl_s must be a positive whole number of seconds, got {ttl_s}")
 
+    def _shown_name(self) -> bytes:
+        return self._settings.name
+
     def start(self, function: F) -> F:
         """Take part in the job, in the background, until `stop` or until the client closes. Returns `function`."""
         self._start(JobFunction(function, has_own_loop=False))
@@ -59,6 +63,10 @@ class PeriodicJob(Handle):
         self._workers[Process.current] = Worker(self._settings, function)
 
     async def last_run(self) -> LastRun | None:
-        """The latest run on any worker; None before the first. Raises ValueError if its record is damaged."""
+        """Read the record of the latest run, in any process; None before the first. Raises ValueError if it is damaged.
+
+        >>> store.periodic("jobs/digest", 3600).last_run() is None
+        True
+        """
         stored, holder, _ = await self._settings.read()
         return Record.decode(stored.value).last_run(holder.create_revision if holder else None) if stored else None

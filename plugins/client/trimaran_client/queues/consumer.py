@@ -22,6 +22,7 @@ from trimaran_client.detached import Missed
 from trimaran_client.forking import Process
 from trimaran_client.in_progress import Doer
 from trimaran_client.log_relay import LOG
+from trimaran_client.named import Named
 from trimaran_client.queues.delivery import Delivery
 from trimaran_client.queues.job import Job, JobLost
 from trimaran_client.tasks import Tasks
@@ -30,11 +31,15 @@ from trimaran_client.tasks import Tasks
 _SLOW_S: Final = 600
 
 
-class Consumer(Handle):
+class Consumer(Named, Handle):
     """The result of `queue.consume`."""
 
     def __init__(self, worker: BaseWorker) -> None:
         self._workers = {Process.current: worker}
+        self._queue_name = worker._prefix[:-1]
+
+    def _shown_name(self) -> bytes:
+        return self._queue_name
 
 
 class ConsumingWorker(BaseWorker):

@@ -41,9 +41,12 @@ class JobPlace(NamedTuple):
 
 
 class Job(Claim):
-    """A job that this consumer holds. Like a lock, it has `held`, `fencing_token`, `lost`, `check` and `cancel_on_loss`.
+    """A job that you have taken from a work queue.
+
+    Like a lock, it has `held`, `fencing_token`, `lost`, `check` and `cancel_on_loss`.
 
     Attributes:
+        value: the bytes that were passed to `enqueue`.
         id: the same for each delivery, so that a consumer can detect a repeated one.
         attempt: 1 for the first delivery.
     """
@@ -60,16 +63,25 @@ class Job(Claim):
         #: The server refuses to move it, for example because that request is too large.
         self._is_stuck = False
 
+    def _shown_name(self) -> str:
+        return self.id
+
     @property
     def is_settled(self) -> bool:
         """Whether it has been acknowledged or released."""
         return self._state is State.DONE or self.is_leaving
 
     async def ack(self, *ops: Op) -> None:
-        """Delete the job, and run `ops` in the same transaction, so that they take effect exactly once.
+        """Finish the job now, and run `ops` in the same transaction. They take effect once, even if the job has run twice.
 
-        Retries during an outage, within the client's timeout. Raises JobLost if the job was lost first; if an earlier
-        attempt got no response, that one may have been applied.
+        >>> orders = store.work_queue("orders")
+        >>> _ = orders.enqueue(b"tea")
+        >>> with orders.take() as job:
+        ...     job.ack(trimaran.Put("shipped/tea", b"yes"))
+
+        Without `ops` you need not call it, because the end of the block does. It retries during an outage,
+        within the store's timeout. Raises JobLost if the job was lost first; if an earlier attempt got no
+        response, that one may have been applied.
         """
         await self._ack(ops)
 
@@ -103,7 +115,14 @@ class Job(Claim):
         return is_done
 
     async def release(self) -> None:
-        """Give the job back without a delay. This counts as an attempt.
+        """Give the job back, to be delivered again without a delay. This counts as an attempt.
+
+        >>> orders = store.work_queue("orders")
+        >>> _ = orders.enqueue(b"tea")
+        >>> with orders.take() as job:
+        ...     job.release()
+        >>> orders.count()
+        1
 
         If this fails, the job is given back when the block exits.
         """

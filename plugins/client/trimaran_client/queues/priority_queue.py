@@ -14,6 +14,7 @@ from datetime import timedelta
 from trimaran_client.base_client import BaseClient
 from trimaran_client.durations import seconds
 from trimaran_client.kinds import check_async
+from trimaran_client.named import Named
 from trimaran_client.queues.taking import QueuedValues
 from trimaran_client.requests import Get, Key, KeyLike, Put, encode_key, prefix_bounds
 from trimaran_client.timeouts import one_call
@@ -22,8 +23,8 @@ from trimaran_client.timeouts import one_call
 PRIORITY_MAX = 2**16 - 1
 
 
-class PriorityQueue:
-    """`await queue.enqueue(b"job", priority=5)`, `job = await queue.dequeue()`."""
+class PriorityQueue(Named):
+    """A queue that delivers the value with the lowest priority number first. `store.priority_queue` has an example."""
 
     def __init__(self, client: BaseClient, name: KeyLike) -> None:
         check_async(client)
@@ -31,8 +32,14 @@ class PriorityQueue:
         self._prefix = encode_key(name) + b"/"
         self._values = QueuedValues(client, self._prefix, "key")
 
+    def _shown_name(self) -> bytes:
+        return self._prefix[:-1]
+
     async def enqueue(self, value: bytes, priority: int) -> bytes:
-        """Add a value; returns its key. If it is cancelled, the value may or may not be in the queue."""
+        """Add a value with a priority from 0 to 65535, and return its key. Raises ValueError for any other priority.
+
+        If the call is interrupted, the value may or may not be in the queue.
+        """
         if not 0 <= priority <= PRIORITY_MAX:
             raise ValueError(f"priority must be between 0 and {PRIORITY_MAX}, got {priority}")
         prefix = self._prefix + b"%05d" % priority

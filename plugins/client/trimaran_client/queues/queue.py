@@ -15,6 +15,7 @@ from trimaran_client.base_client import BaseClient
 from trimaran_client.durations import seconds
 from trimaran_client.kinds import check_async
 from trimaran_client.log_relay import LOG
+from trimaran_client.named import Named
 from trimaran_client.queues.taking import QueuedValues
 from trimaran_client.queues.taking import QueueEmpty as QueueEmpty
 from trimaran_client.requests import Key, KeyLike, Put, encode_key
@@ -25,8 +26,8 @@ from trimaran_client.timeouts import one_call
 _ENQUEUED: Final = re.compile(rb"/\+?\d{16,}")
 
 
-class Queue:
-    """First in, first out: `await queue.enqueue(b"job")`, `job = await queue.dequeue()`."""
+class Queue(Named):
+    """A first-in, first-out queue of values. `store.queue` has an example."""
 
     def __init__(self, client: BaseClient, name: KeyLike) -> None:
         check_async(client)
@@ -35,8 +36,14 @@ class Queue:
         self._values = QueuedValues(client, self._prefix + b"/", "mod_revision")
         self._has_warned = False
 
+    def _shown_name(self) -> bytes:
+        return self._prefix
+
     async def enqueue(self, value: bytes) -> bytes:
-        """Append a value; returns its key. If it is cancelled, the value may or may not be in the queue."""
+        """Append a value, and return its key. If the call is interrupted, the value may or may not be in the queue.
+
+        >>> _ = store.queue("numbers").enqueue(b"1")
+        """
         with one_call(self._client.backend, "enqueue"):
             while True:
                 key = self._prefix + b"/%d" % SYSTEM.unix_time_ns()
@@ -44,10 +51,16 @@ class Queue:
                     return key
 
     async def dequeue(self, *, timeout_s: float | timedelta | None = None) -> bytes:
-        """Take the oldest value; waits for one if the queue is empty. An interrupted call takes none.
+        """Take and delete the oldest value; waits for one if the queue is empty. An interrupted call takes none.
 
-        Raises QueueEmpty after `timeout_s`; with 0, it tries once. Raises another ApiError if the server did not confirm
-        whether a value was taken. That value is put back if the response still arrives, and is lost if it does not.
+        >>> numbers = store.queue("numbers")
+        >>> _ = numbers.enqueue(b"1")
+        >>> numbers.dequeue(timeout_s=5)
+        b'1'
+
+        Raises QueueEmpty after `timeout_s`; with 0, it tries once. Raises another ApiError if the server
+        did not confirm whether a value was taken. That value is put back if the response still arrives, and
+        is lost if it does not.
         """
         kv = await self._values.take(seconds(timeout_s))
         if not (self._has_warned or _ENQUEUED.fullmatch(kv.key, len(self._prefix))):

@@ -18,6 +18,7 @@ from trimaran_client.durations import seconds, whole_seconds
 from trimaran_client.in_progress import Doer
 from trimaran_client.kinds import check_async
 from trimaran_client.locks.session import SessionClient
+from trimaran_client.named import Named
 from trimaran_client.queues.consumer import Consumer, ConsumingWorker, JobForThread
 from trimaran_client.queues.delivery import Delivery, read_together
 from trimaran_client.queues.job import Job
@@ -49,14 +50,8 @@ class WorkQueueOptions(TypedDict, total=False):
     stop_timeout_s: float | timedelta | None
 
 
-class WorkQueue:
-    """`await queue.enqueue(b"job")`, and `queue.consume(function)` or `async with queue.take() as job:` in any process.
-
-    A job is available again at the latest `ttl_s` after its consumer dies. A job that fails waits for `retry_delay_s`,
-    which doubles with each attempt up to `retry_delay_max_s`. By default, the delay grows from 1 s to `ttl_s`, or to 64
-    times a given `retry_delay_s`. After `attempts_max` deliveries, a job becomes a dead letter.
-    A stop waits `stop_timeout_s` for a job in progress. By default, closing waits 5 s, and `Consumer.stop` has no limit.
-    """
+class WorkQueue(Named):
+    """A queue that keeps each job until some process has finished it. `store.work_queue` has an example, and the options."""
 
     def __init__(
         self,
@@ -79,10 +74,23 @@ class WorkQueue:
         self._pauses_s: list[float] = []
         self._policy = RetryPolicy.of(ttl_s, seconds(retry_delay_s), seconds(retry_delay_max_s), attempts_max)
 
-    async def enqueue(self, value: bytes, *, delay_s: float | timedelta = 0) -> str:
-        """Add a job that is available after `delay_s`; returns its ID.
+    def _shown_name(self) -> bytes:
+        return self._keys.all[:-1]
 
-        If the call fails or is cancelled, the job may or may not have been added.
+    async def enqueue(self, value: bytes, *, delay_s: float | timedelta = 0) -> str:
+        """Add a job, and return its ID. It is on disk when this returns.
+
+        >>> emails = store.work_queue("emails")
+        >>> _ = emails.enqueue(b"ada@example.org")
+        >>> _ = emails.enqueue(b"a reminder", delay_s=3600)
+
+        Args:
+            value: what the consumer gets as `job.value`. It must be bytes, such as
+                `json.dumps(order).encode()`.
+            delay_s: how long the job waits before it can be taken. By default, it is available immediately.
+
+        Raises the errors of `put`. If the call fails or is interrupted, the job may or may not have been
+        added.
         """
         return await self._enqueue_with(self._client, value, delay_s)
 
@@ -92,11 +100,20 @@ class WorkQueue:
         return job_id
 
     def enqueue_op(self, value: bytes, *, delay_s: float | timedelta = 0) -> Put:
-        """The operation that adds a job, for a transaction that makes other changes or has conditions."""
+        """Return the operation that adds a job, for a transaction that makes other changes or has conditions.
+
+        >>> emails = store.work_queue("emails")
+        >>> store.txn(success=[trimaran.Put("users/ada", b"new"), emails.enqueue_op(b"welcome ada")]).succeeded
+        True
+        """
         return Put(self._keys.new(self._new_id().encode(), SYSTEM.unix_time(), seconds(delay_s)), value)
 
     async def count(self) -> int:
-        """The number of jobs that are waiting, delayed or in progress. Dead letters do not count."""
+        """Count the jobs that are waiting, delayed or in progress. Dead letters do not count.
+
+        >>> store.work_queue("emails").count()
+        0
+        """
         keys = self._keys
         counts = [
             Get(*each, count_only=True) for each in (prefix_bounds(keys.jobs), keys.retry_range, keys.delayed_range)
@@ -105,11 +122,23 @@ class WorkQueue:
         return max(0, sum(page.count for page in pages) - sum(map(keys.is_parked, claims)))
 
     def take(self, *, timeout_s: float | timedelta | None = None) -> Delivery:
-        """Wait for a job, and hold it during a block. If the block ends normally, the job is acknowledged.
+        """Wait for a job, and hold it during a block. If the block ends normally, the job is finished, and is deleted.
 
-        If the block raises an exception or its own `ack` has failed, the job is retried after a delay; if it is
-        cancelled, without one. Entering waits out an outage. After `timeout_s` it raises QueueEmpty, or the outage's
-        error; with 0 it tries once. Exiting raises JobLost if it is too late for the acknowledgement.
+        >>> emails = store.work_queue("emails")
+        >>> _ = emails.enqueue(b"ada@example.org")
+        >>> with emails.take(timeout_s=5) as job:
+        ...     print(job.value, job.attempt)
+        b'ada@example.org' 1
+
+        With an async store, use `async with`. If the block raises an exception or its own `ack` has failed,
+        the job is retried after a delay; if it is cancelled, without one.
+
+        Args:
+            timeout_s: how long to wait for a job. By default, there is no limit, even in an outage; 0 tries
+                once.
+
+        After `timeout_s`, entering raises `trimaran.recipes.QueueEmpty`, or the outage's error. Exiting
+        raises JobLost if the job has meanwhile been given up, so that another consumer may have it.
         """
         return self._take(seconds(timeout_s), None)
 
@@ -119,10 +148,23 @@ class WorkQueue:
         )
 
     def consume(self, function: Callable[[Job], object]) -> Consumer:
-        """Add a consumer, which calls `function` with one job at a time, in the background, as the body of a `take` block.
+        """Add a consumer, which calls `function` with one job at a time, in the background.
 
-        It logs errors, and continues until `stop` or until the client closes. An async function runs in this event loop,
-        and is cancelled if its job is lost. An ordinary one runs in a thread, and calls the job's methods without `await`.
+        >>> import queue
+        >>> emails, sent = store.work_queue("emails"), queue.Queue()
+        >>> consumer = emails.consume(lambda job: sent.put(job.value))
+        >>> _ = emails.enqueue(b"ada@example.org")
+        >>> sent.get()
+        b'ada@example.org'
+        >>> consumer.stop()
+
+        Each call is the body of a `take` block: a job is finished when the function returns, and is retried
+        if it raises. The consumer logs errors, and continues until `stop` or until the store closes. It
+        does not keep its program running: end a script with `consumer.wait()`.
+
+        An ordinary function runs in a thread, and calls the job's methods without `await`. With an async
+        store, an async function runs in its event loop, and is cancelled if its job is lost. With a
+        blocking store, it runs under asyncio in a thread.
         """
         adapt = (lambda job: job) if inspect.iscoroutinefunction(function) else JobForThread
         return self._consume(JobFunction(function, has_own_loop=False, is_consumer=True), adapt)
@@ -132,7 +174,17 @@ class WorkQueue:
         return Consumer(ConsumingWorker(backend, self._keys.all, take, function, adapt, self._stop_timeout_s))
 
     async def dead_letters(self, *, limit: int = 0, after: str = "") -> list[DeadLetter]:
-        """The dead letters in order of their IDs. To read them in pages, pass a `limit`, and the last ID as `after`."""
+        """List the jobs that have used up `attempts_max`, in the order of their IDs.
+
+        >>> emails = store.work_queue("emails", attempts_max=1)
+        >>> _ = emails.enqueue(b"nobody@invalid")
+        >>> with emails.take() as job:
+        ...     job.release()
+        >>> [letter.value for letter in emails.dead_letters()]
+        [b'nobody@invalid']
+
+        By default, it returns all. To read them in pages, pass a `limit`, and the last ID as `after`.
+        """
         prefix, end = prefix_bounds(self._keys.dead)
         claims, claims_end = prefix_bounds(self._keys.claims)
         first = after.encode() + b"\0"
@@ -149,7 +201,12 @@ class WorkQueue:
         ]
 
     async def requeue(self, job_id: str) -> bool:
-        """Move a dead letter to the back of the queue, to start again at attempt 1. False if there is no such letter."""
+        """Move a dead letter to the back of the queue, to start again at attempt 1. Returns False if there is no such letter.
+
+        >>> emails = store.work_queue("emails")
+        >>> for letter in emails.dead_letters():
+        ...     _ = emails.requeue(letter.id)
+        """
         name = job_id.encode()
         with one_call(self._client.backend, "requeue"):
             kv = await self._client.get(self._keys.dead + name)
@@ -159,7 +216,11 @@ class WorkQueue:
             return bool(await self._client.txn(compare=[Key(kv.key).mod_revision == kv.mod_revision], success=move))
 
     async def discard(self, job_id: str) -> bool:
-        """Delete a dead letter. False if there is no such letter."""
+        """Delete a dead letter, given its `id`. Returns False if there is no such letter.
+
+        >>> store.work_queue("emails").discard("no-such-id")
+        False
+        """
         name = job_id.encode()
         with one_call(self._client.backend, "discard"):
             return bool((await self._client.delete(self._keys.dead + name)).deleted) or await self._unpark(

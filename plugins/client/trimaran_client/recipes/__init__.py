@@ -1,9 +1,19 @@
-"""Recipes, built from keys, leases, watches and transactions. They work with every client.
+"""Tools for coordination that fewer programs need, and the errors of locks and queues, such as LockLost and QueueEmpty.
 
-docs/recipes.md describes them. Programs import them as `trimaran.recipes`. The names are listed in `__init__.pyi`;
-those for threads are defined in trimaran_client.blocking. Each is imported on first use, because restoring a snapshot
-imports the kernel and a queue does not. Locks, sessions, elections and namespaces are methods of the client; their
-classes are here for annotations and `except`.
+>>> try:
+...     with store.work_queue("emails").take(timeout_s=0) as job:
+...         print(job.value)
+... except trimaran.recipes.QueueEmpty:
+...     print("nothing to do")
+nothing to do
+
+Locks, queues, sessions, elections and namespaces are methods of the store; their classes are here
+for annotations and `except`. The names with `Blocking` or `_blocking` are for a blocking store, and
+have the examples. The others are for an async one.
+
+docs/recipes.md describes them. The names are listed in `__init__.pyi`; the blocking ones are
+defined in trimaran_client.blocking. Each is imported on first use, because restoring a snapshot
+imports the kernel and a queue does not.
 
 rwmutex.py          a lock for many readers or one writer
 barrier.py          clients wait while a key exists

@@ -33,6 +33,7 @@ from trimaran_client.durations import seconds
 from trimaran_client.kinds import check_async
 from trimaran_client.locks.deadline import waiting_for
 from trimaran_client.locks.waiting import read_again, until_deleted
+from trimaran_client.named import Named
 from trimaran_client.outage import until_known
 from trimaran_client.requests import Delete, Get, Key, KeyLike, Put, checked_lease, encode_key, fresh
 from trimaran_client.timeouts import one_call
@@ -56,7 +57,7 @@ def _always(_error: ApiError) -> bool:
     return True
 
 
-class Barrier:
+class Barrier(Named):
     """One client calls `hold()`, others call `wait()`, which returns after `release()` by any client."""
 
     def __init__(self, client: Client, name: KeyLike) -> None:
@@ -66,10 +67,13 @@ class Barrier:
         self._what = f"barrier {self._key.decode(errors='backslashreplace')}"
         self._held_at = 0
 
-    async def hold(self, *, lease: int = 0) -> None:
-        """Raises BarrierHeld if it is already held. An interrupted call is undone.
+    def _shown_name(self) -> bytes:
+        return self._key
 
-        With a lease (`session.lease_id`), it is released when that lease ends.
+    async def hold(self, *, lease: int = 0) -> None:
+        """Close the barrier, so that `wait` blocks. Raises BarrierHeld if it is already held.
+
+        With a lease (`session.lease_id`), it is released when that lease ends. An interrupted call is undone.
         """
         backend, create = self._client.backend, partial(self._create, checked_lease(lease))
         await anyio.lowlevel.checkpoint_if_cancelled()

@@ -36,6 +36,7 @@ from trimaran_client.client import Client
 from trimaran_client.following.follower import Follower
 from trimaran_client.following.prefix_feed import PAGE_SIZE, Changes, PrefixContents, PrefixFeed, TooLarge, size_bytes
 from trimaran_client.kinds import check_async
+from trimaran_client.named import Named
 from trimaran_client.recipes.catching_up import Goal, read_goal, reports_progress_early
 from trimaran_client.requests import Get, KeyLike, encode_key
 from trimaran_client.timeouts import one_call
@@ -72,7 +73,7 @@ class Peek:
     kv: KeyValue | None
 
 
-class Cache(Follower):
+class Cache(Named, Follower):
     """`async with Cache(client, "config/") as cache:`. In the block, the copy is complete. Its keys include the prefix.
 
     While no server responds, the copy goes stale, and `get` waits as long as other calls of the client do. The cache
@@ -114,6 +115,9 @@ class Cache(Follower):
         #: Odd during an update, so that other threads can tell whether they have seen a consistent state.
         self._sequence = 0
 
+    def _shown_name(self) -> bytes:
+        return self.prefix
+
     async def __aenter__(self) -> Cache:
         """Returns after the prefix was read. Raises ApiError, TooLarge."""
         with self._lifetime.opening():
@@ -131,6 +135,15 @@ class Cache(Follower):
     # -- reads
 
     def peek(self, key: KeyLike) -> Peek:
+        """Read a key from the local copy, without a call to the server. The result's `kv` is None if the key is missing.
+
+        >>> with trimaran.recipes.BlockingCache(store, "config/") as cache:
+        ...     cache.wait_revision(store.put("config/port", b"8080").revision)
+        ...     cache.peek("config/port").kv.value
+        b'8080'
+
+        The copy may lag behind the store; `get` never does.
+        """
         return Peek(self.revision, self._kvs.get(self._checked_key(key)))
 
     def peek_prefix(self, prefix: KeyLike | None = None) -> tuple[KeyValue, ...]:
@@ -186,10 +199,7 @@ class Cache(Follower):
             raise StoreReplaced(self.revision)
 
     def changes(self) -> CacheChanges:
-        """Iterate over all changes from now on: `async for event in cache.changes():`.
-
-        `prev_kv` is set if the copy had it.
-        """
+        """Return an iterator over all changes from now on. An event's `prev_kv` is set if the copy had it."""
         self._lifetime.check()
         return CacheChanges(self)
 

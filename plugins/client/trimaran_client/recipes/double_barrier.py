@@ -23,6 +23,7 @@ from trimaran_client.locks.deadline import waiting_for
 from trimaran_client.locks.entering import enter_unique_and_read
 from trimaran_client.locks.session import BaseSession
 from trimaran_client.locks.waiting import read_again, until_deleted, until_put
+from trimaran_client.named import Named
 from trimaran_client.requests import Delete, Get, Key, KeyLike, Put, Txn, encode_key, prefix_bounds
 from trimaran_client.values import KeyValue, RangePage, TxnResult
 
@@ -35,7 +36,7 @@ class PlaceLost(ApiError):
     """The key of a client that has entered was deleted by another client, or its session was lost."""
 
 
-class DoubleBarrier:
+class DoubleBarrier(Named):
     """`async with DoubleBarrier(session, "phase", count=3):` enters, and leaves at the end of the block.
 
     If the body fails or is cancelled, it leaves without waiting for the others.
@@ -53,6 +54,9 @@ class DoubleBarrier:
         self._what = f"place at barrier {key.decode(errors='backslashreplace')}"
         self._claim: Claim | None = None
         self._round = 0
+
+    def _shown_name(self) -> bytes:
+        return self._ready.removesuffix(b"/ready")
 
     async def __aenter__(self) -> DoubleBarrier:
         await self.enter()

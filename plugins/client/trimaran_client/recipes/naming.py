@@ -18,6 +18,7 @@ from trimaran_client.following.follower import ValueFollower
 from trimaran_client.following.prefix_feed import Changes, PrefixContents, PrefixFeed
 from trimaran_client.kinds import check_async
 from trimaran_client.lifetime import Lifetime
+from trimaran_client.named import Named
 from trimaran_client.requests import Delete, KeyLike, Op, Put, encode_key
 from trimaran_client.values import EventKind, KeyValue
 
@@ -65,7 +66,7 @@ class Deleted:
 Update: TypeAlias = Added | Deleted
 
 
-class EndpointManager:
+class EndpointManager(Named):
     """The endpoints of one target. Keys are full keys of the store, and start with "<target>/"."""
 
     def __init__(self, client: Client, target: str) -> None:
@@ -76,10 +77,15 @@ class EndpointManager:
         self._prefix = f"{target}/".encode()
         self._client = client
 
+    def _shown_name(self) -> str:
+        return self.target
+
     async def add(self, key: KeyLike, endpoint: Endpoint, *, lease: int = 0) -> None:
+        """Register an address under `key`, which must begin with `{target}/`. With a `lease`, it disappears when that ends."""
         await self.update([Added(key, endpoint, lease)])
 
     async def delete(self, key: KeyLike) -> None:
+        """Remove the address that is registered under `key`."""
         await self.update([Deleted(key)])
 
     async def update(self, updates: Sequence[Update]) -> None:
@@ -96,15 +102,25 @@ class EndpointManager:
         return Put(key, update.endpoint.encode(), update.lease) if isinstance(update, Added) else Delete(key)
 
     async def list(self, *, serializable: bool = False) -> dict[bytes, Endpoint]:
+        """Read all registered endpoints, by their keys."""
         page = await self._client.get_prefix(self._prefix, serializable=serializable)
         return dict(_endpoints(page.kvs))
 
     def watch(self) -> EndpointWatch:
-        """The current endpoints, then their changes, in batches: `async with manager.watch() as watch:`."""
+        """Follow the endpoints during a block: the first batch has the current ones, and each later batch their changes."""
         return EndpointWatch(self._client, self._prefix)
 
     def resolver(self) -> Resolver:
-        """The set of endpoints, kept up to date: `async with manager.resolver() as resolver: ...`."""
+        """Keep the set of endpoints up to date in the background.
+
+        >>> orders = trimaran.recipes.BlockingEndpointManager(store, "shop/orders")
+        >>> _ = orders.add("shop/orders/1", trimaran.recipes.Endpoint("10.0.0.1:80"))
+        >>> with orders.resolver() as resolver:
+        ...     resolver.addresses
+        ('10.0.0.1:80',)
+
+        With a blocking store, the `with` block is optional. With an async one, use `async with`.
+        """
         return Resolver(self.watch())
 
 

@@ -18,10 +18,11 @@ from trimaran_client.locks.deadline import waiting_for
 from trimaran_client.locks.entering import enter_unique
 from trimaran_client.locks.mutex import LockLost
 from trimaran_client.locks.session import BaseSession
+from trimaran_client.named import Named
 from trimaran_client.requests import KeyLike, encode_key
 
 
-class RWMutex:
+class RWMutex(Named):
     """`async with rwmutex.read() as share:` or `async with rwmutex.write() as lock:`, in any number of tasks.
 
     A read lock cannot become a write lock, or the reverse: a task that holds one and waits for the other waits forever.
@@ -31,6 +32,9 @@ class RWMutex:
         check_async(session)
         self.session = session
         self._prefix = encode_key(name) + b"/"
+
+    def _shown_name(self) -> bytes:
+        return self._prefix[:-1]
 
     def read(self, *, timeout_s: float | timedelta | None = None) -> Hold:
         """Return a shared hold. Entering may raise TimeoutError, SessionLost or LockLost, and then leaves no key."""

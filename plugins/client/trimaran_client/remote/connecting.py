@@ -54,6 +54,9 @@ class RemoteClient(Client):
         self._caller = caller
         self._reopening = backend.reopening
 
+    def _shown_name(self) -> str:
+        return ",".join(self.endpoints)
+
     async def aclose(self) -> None:
         """Close a client that was opened with `await`. In a forked child, close only the child's own connections."""
         if self._reopening and self._reopening.owner.is_ancestor:
@@ -110,35 +113,47 @@ def parse_endpoints(endpoints: str | Iterable[str]) -> list[ServerEndpoint]:
 
 
 class connect(Opening[RemoteClient]):  # noqa: N801  # used as a function: `async with connect(...) as client`
-    """A client of trimaran or etcd servers at `endpoints`: `async with trimaran.connect() as client:`.
+    """Connect to trimaran or etcd servers. `connect_blocking` is for plain code, and `connect` for asyncio or trio.
 
-    It is open during the block. `client = await trimaran.connect()` opens a client until `await client.aclose()`.
+    >>> with trimaran.connect_blocking("http://127.0.0.1:2379") as client:
+    ...     client.put("greeting", b"hello").revision
+    2
 
-    Entering the block does not wait for a server. If none can be reached, calls fail after `dial_timeout_s`. A failed
-    call raises the ApiError for etcd's error; its `retry_safe` is true if the call was definitely not applied.
+    With `connect`, use `async with`, or `client = await trimaran.connect(...)` and later
+    `await client.aclose()`. A blocking client without a `with` block is open until `client.close()`.
+
+    Opening does not wait for a server. If none can be reached, calls fail after `dial_timeout_s`. A
+    failed call raises the ApiError for etcd's error; its `retry_safe` is true if the call was
+    definitely not applied.
 
     Args:
-        endpoints: URLs ("http://host:2379", "https://...", "unix:///path"), or "host:2379" for http; several as a list
-            or separated by commas. Each gets one connection, and calls are sent to them in turn. A path such as
-            "./data" is a data directory that another process has open with `open_store` or `trimaran serve`.
-        user, password: the user to log in as. The token is requested when needed, and renewed when a server rejects it.
+        endpoints: URLs ("http://host:2379", "https://...", "unix:///path"), or "host:2379" for http;
+            several as a list or separated by commas. Each gets one connection, and calls are sent to
+            them in turn. A path such as "./data" is a data directory that another process has open with
+            `open_store` or `trimaran serve`.
+        user, password: the user to log in as. The token is requested when needed, and renewed when a
+            server rejects it.
         token: an existing token (for example a JWT), instead of user and password.
-        ca_file, cert_file, key_file, verify: for https. Without `ca_file`, the system's CAs are trusted; `verify=False`
-            trusts any server. If the files change, the next connection uses the new ones.
+        ca_file, cert_file, key_file, verify: for https. Without `ca_file`, the system's CAs are
+            trusted; `verify=False` trusts any server. If the files change, the next connection uses the
+            new ones.
         tls: an `ssl.SSLContext`, instead of those four.
-        timeout_s: the time limit for one call with all its retries; None for no limit. Does not apply to watches and
-            kept-alive leases. `client.using(timeout_s=...)` returns the same client with another limit. In a call without
-            a limit, such as a snapshot, this one still applies to the login.
+        timeout_s: the time limit for one call with all its retries; None for no limit. Does not apply
+            to watches and kept-alive leases. `client.using(timeout_s=...)` returns the same client with
+            another limit. In a call without a limit, such as a snapshot, this one still applies to the
+            login.
         require_leader: calls fail with NoLeader if the responding member has no leader.
-        dial_timeout_s: the time limit for opening a connection, and for calls while no endpoint can be reached.
-        keepalive_interval_s, keepalive_timeout_s: a connection that has been silent for the interval is pinged, during a
-            call or before the next one. It is replaced if the reply takes longer than the timeout. etcd closes
-            connections that are pinged more often than every 5 s.
+        dial_timeout_s: the time limit for opening a connection, and for calls while no endpoint can be
+            reached.
+        keepalive_interval_s, keepalive_timeout_s: a connection that has been silent for the interval is
+            pinged, during a call or before the next one. It is replaced if the reply takes longer than
+            the timeout. etcd closes connections that are pinged more often than every 5 s.
         probe_interval_s: the interval between status checks of the members, if there are several.
         auto_sync_interval_s: the interval between calls of `sync`; None for never.
         send_bytes_max, receive_bytes_max: the maximum size of one message.
         gzip: compress requests, if the server supports it. Compressed responses are always accepted.
-        reject_old_cluster: raise OldCluster on entering if an endpoint runs an etcd version older than 3.4.
+        reject_old_cluster: raise OldCluster on entering if an endpoint runs an etcd version older than
+            3.4.
         metadata: additional headers for every call.
 
     Raises ValueError for invalid arguments.

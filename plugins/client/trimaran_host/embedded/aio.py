@@ -208,9 +208,13 @@ class AsyncioHold:
 class AsyncioNode(Client):
     """The client of a node that runs in its own thread."""
 
-    def __init__(self, backend: AsyncioBackend, client_urls: tuple[str, ...]) -> None:
+    def __init__(self, backend: AsyncioBackend, client_urls: tuple[str, ...], _data_dir: str | None = None) -> None:
         super().__init__(backend)
+        self._data_dir = _data_dir
         self.client_urls = client_urls
+
+    def _shown_name(self) -> str | None:
+        return self._data_dir
 
 
 def open_node_asyncio(
@@ -220,11 +224,27 @@ def open_node_asyncio(
     open_timeout_s: float | timedelta | None = None,
     **settings: Unpack[NodeSettings],
 ) -> Opening[AsyncioNode]:
-    """Run a node for an asyncio program. If a store fails, calls raise Stopped, and exiting the block raises NodeError.
+    """Run a store inside this asyncio program, which is then its only user. To share one between processes, use `open_store`.
 
-    Raises TimeoutError if the node is not ready within `open_timeout_s`, for example without a quorum. With that
-    timeout, it also waits for another process to release the directory.
-    Functions in `tasks` run in the calling loop.
+    >>> import asyncio, trimaran
+    >>> async def main():
+    ...     async with trimaran.open_node_asyncio(data_dir="data") as node:
+    ...         print(await node.increment("starts"))
+    >>> asyncio.run(main())
+    1
+
+    The node has a thread of its own, but functions in the setting `tasks` run in the calling loop.
+
+    Args:
+        settings: the flags of `trimaran serve`, with underscores, such as `data_dir`, `storage` or
+            `listen_client_urls`.
+        plugins: a registry of plugins to use instead of the installed ones.
+        log: a structlog logger. By default, it logs to the standard logger "trimaran".
+        open_timeout_s: how long to wait until the node is ready, and for another process to release the
+            directory. By default, there is no limit for the first, and no wait for the second.
+
+    Raises TimeoutError after `open_timeout_s`, for example without a quorum, or a StartupError, such as
+    ConfigError. If its storage fails, calls raise Stopped, and exiting the block raises NodeError.
     """
     return OpeningBlock(_run_node(partial(open_node, plugins=plugins, log=log), settings, seconds(open_timeout_s)))
 
@@ -261,7 +281,7 @@ async def _run_node(
                 raise
             raise TimeoutError(f"node {name} was not ready within {timeout_s:g} s: is a majority running?") from error
         try:
-            yield AsyncioNode(_backend(portal, node), node.client_urls)
+            yield AsyncioNode(_backend(portal, node), node.client_urls, node._shown_name())
         finally:
             await finish_detached(node.backend)
     finally:

@@ -105,11 +105,27 @@ def open_node_blocking(
     open_timeout_s: float | timedelta | None = None,
     **settings: Unpack[NodeSettings],
 ) -> BlockingNode:
-    """Run a node for threads: `with trimaran.open_node_blocking(data_dir="data") as node:`, or until `node.close()`.
+    """Run a store inside this process, which is then its only user. To share one between processes, use `open_store_blocking`.
 
-    Waits until the member has a leader; raises TimeoutError after `open_timeout_s`, with nothing left open. With that
-    timeout, it also waits for another process to release the directory, before it raises StorageLockedError.
-    If a store fails, calls raise ClientClosed, and closing the node raises NodeError.
+    >>> import trimaran
+    >>> with trimaran.open_node_blocking(data_dir="data") as node:
+    ...     node.increment("starts")
+    1
+
+    Any number of threads can use it, until its block exits or `node.close()` is called. With
+    `storage="memory"`, it suits tests.
+
+    Args:
+        settings: the flags of `trimaran serve`, with underscores, such as `data_dir`, `storage` or
+            `listen_client_urls`.
+        plugins: a registry of plugins to use instead of the installed ones.
+        log: a structlog logger. By default, it logs to the standard logger "trimaran".
+        open_timeout_s: how long to wait until the node is ready, and for another process to release the
+            directory. By default, there is no limit for the first, and no wait for the second.
+
+    Raises TimeoutError after `open_timeout_s`, with nothing left open, or a StartupError, such as
+    StorageLockedError if the directory is in use. If its storage fails, calls raise ClientClosed, and
+    closing the node raises NodeError.
     """
     open_timeout_s = seconds(open_timeout_s)
     opening = partial(open_for_threads, partial(open_node, plugins=plugins, log=log), settings, open_timeout_s)

@@ -33,6 +33,9 @@ class EmbeddedNode(Client):
         super().__init__(backend)
         self.node = node
 
+    def _shown_name(self) -> str:
+        return str(self.node.config.data_dir)
+
     @property
     def client_urls(self) -> tuple[str, ...]:
         """The first frontend's URLs, with the actual ports; empty without listeners."""
@@ -47,11 +50,24 @@ def make_config(settings: NodeSettings) -> NodeConfig:
 def open_node(
     *, plugins: Plugins | None = None, log: Logger | None = None, **settings: Unpack[NodeSettings]
 ) -> Opening[EmbeddedNode]:
-    """Run a node inside this trio program: `async with trimaran.open_node(data_dir="data") as node:`.
+    """Run a store inside this trio program, which is then its only user. To share one between processes, use `open_store`.
 
-    The body runs when the node is ready. Raises a StartupError, such as ConfigError, before the body.
-    If a store fails, the body is cancelled and NodeError is raised. Each node in a process needs its own data
-    directory.
+    >>> import trimaran, trio
+    >>> async def main():
+    ...     async with trimaran.open_node(data_dir="data") as node:
+    ...         print(await node.increment("starts"))
+    >>> trio.run(main)
+    1
+
+    Args:
+        settings: the flags of `trimaran serve`, with underscores, such as `data_dir`, `storage` or
+            `listen_client_urls`.
+        plugins: a registry of plugins to use instead of the installed ones.
+        log: a structlog logger. By default, it logs to the standard logger "trimaran".
+
+    The body runs when the node is ready. Each node needs its own data directory. Raises a StartupError,
+    such as ConfigError, before the body. If its storage fails, the body is cancelled and NodeError is
+    raised.
     """
     return OpeningBlock(_run_with_client(plugins, log, settings))
 

@@ -22,13 +22,24 @@ def restore_snapshot(
     encryption_key_file: str | Path | None = None,
     **settings: Unpack[NodeSettings],
 ) -> Restored:
-    """Create a data directory from a trimaran or etcd snapshot. `settings` are the same as for `open_node`.
+    """Create a data directory from a trimaran or etcd snapshot.
 
-    Blocks until it is done: in an async program, call it in a worker thread. `skip_hash_check` accepts a file without
-    its SHA-256, such as etcd's own `member/snap/db`. `bump_revision` increases the revision by this number and marks
-    all older revisions as compacted, so that watches of clients that have seen newer revisions than the snapshot's get
-    an error. `encryption_key_file` decrypts an encrypted snapshot.
-    Raises ConfigError, RestoreError, StorageError, PluginError, and then creates no directory.
+    >>> _ = store.put("greeting", b"hello"), trimaran.recipes.save_snapshot_blocking(store, "backup.db")
+    >>> trimaran.recipes.restore_snapshot("backup.db", data_dir="restored").revision
+    2
+
+    It blocks until it is done: in an async program, call it in a worker thread.
+
+    Args:
+        path: the snapshot file.
+        skip_hash_check: accept a file without its SHA-256, such as etcd's own `member/snap/db`.
+        bump_revision: increase the revision by this number, and mark all older revisions as compacted.
+            The watches of clients that have seen newer revisions than the snapshot's then get an error.
+        encryption_key_file: the keys of an encrypted snapshot.
+        plugins: as for `open_node`.
+        settings: as for `open_node`. `data_dir` is the directory to create.
+
+    Raises ConfigError, RestoreError, StorageError or PluginError, and then creates no directory.
     """
     require_posix("a store in a directory")
     return run_restore(

@@ -1,4 +1,7 @@
-"""`open_store_blocking`. It is a separate module because asyncio programs do not import trio."""
+"""`open_store_blocking`: runs `open_store` in a thread of its own, and gives the program a blocking client for it.
+
+It is a separate module because asyncio programs do not import trio.
+"""
 
 from __future__ import annotations
 
@@ -28,10 +31,32 @@ def open_store_blocking(
     client_options: Mapping[str, Any] | None = None,
     **settings: Unpack[NodeSettings],
 ) -> BlockingRemoteClient:
-    """Open a store that any number of processes share: `store = trimaran.open_store_blocking("data")`.
+    """Open a store that any number of processes share. Under asyncio or trio, use `open_store`.
 
-    The arguments are those of `open_store`. Threads and forked children can use the store.
-    It is open until its `with` block exits, `store.close()` is called or the program exits.
+    >>> import trimaran
+    >>> with trimaran.open_store_blocking("data") as store:
+    ...     _ = store.put("greeting", b"hello")
+    ...     store.get("greeting").value
+    b'hello'
+
+    The store is open until its `with` block exits, `store.close()` is called or the program exits.
+    Threads and forked children can use it. The first process to open a directory starts a background
+    process, which keeps the data until the last one has left.
+
+    Args:
+        location: a directory, which is created if it is missing; a member's configuration file; the
+            URLs of a remote cluster, separated by commas; or "profile://FOLDER", with a folder from
+            `trimaran cluster add-user`.
+        timeout_s: the time limit for one call, 30 s by default; None for no limit.
+        open_timeout_s: how long opening may take, 30 s by default; None for no limit. A cluster's
+            member has none by default.
+        client_options: further arguments of `connect`, such as `user` or `ca_file`.
+        settings: the flags of `trimaran serve`, with underscores, such as `backup_url`, `audit_log` or
+            `quota_backend_bytes`. Pass the same in every process. If others use different ones, these
+            take effect once they have left.
+
+    Raises TimeoutError after `open_timeout_s`, or a StartupError: ConfigError for an invalid setting,
+    and StoreConflictError if the store is open with settings that cannot be combined with these.
     """
     check_not_patched()
     is_loaded = "trimaran_client.blocking.opening" in sys.modules

@@ -1,4 +1,8 @@
-"""`open_store`: a client of a directory that several processes share, or of a remote cluster."""
+"""`open_store`: turns a location into a client, of a remote cluster or of a directory that several processes share.
+
+For a directory, the client is an ordinary remote one, on a Unix socket. Before it connects, its Attachment (attachment.py) makes
+sure that a host is running, and starts one if necessary.
+"""
 
 from __future__ import annotations
 
@@ -39,19 +43,33 @@ def open_store(
     client_options: Mapping[str, Any] | None = None,
     **settings: Unpack[NodeSettings],
 ) -> connect:
-    """Open a store that any number of processes share: `async with trimaran.open_store("data") as store:`.
+    """Open a store that any number of processes share, under asyncio or trio. For plain code, use `open_store_blocking`.
 
-    For trio or asyncio. A background process runs the node while any process has the store open.
+    >>> import asyncio, trimaran
+    >>> async def main():
+    ...     async with trimaran.open_store("data") as store:
+    ...         await store.put("greeting", b"hello")
+    ...         print((await store.get("greeting")).value)
+    >>> asyncio.run(main())
+    b'hello'
+
+    The first process to open a directory starts a background process, which keeps the data until the
+    last one has left.
 
     Args:
-        location: a data directory; a member's configuration file; the URLs of a remote cluster, separated by commas;
-            or "profile://FOLDER", with a folder from `trimaran cluster add-user`.
-        timeout_s: the time limit for one call; None for no limit.
-        open_timeout_s: how long opening waits for the node; None for no limit. By default, a cluster's member has none.
+        location: a directory, which is created if it is missing; a member's configuration file; the
+            URLs of a remote cluster, separated by commas; or "profile://FOLDER", with a folder from
+            `trimaran cluster add-user`.
+        timeout_s: the time limit for one call, 30 s by default; None for no limit.
+        open_timeout_s: how long opening may take, 30 s by default; None for no limit. A cluster's
+            member has none by default.
         client_options: further arguments of `connect`, such as `user` or `ca_file`.
-        settings: those of `open_node`. If other processes use different ones, these take effect once they have left.
+        settings: the flags of `trimaran serve`, with underscores, such as `backup_url`, `audit_log` or
+            `quota_backend_bytes`. Pass the same in every process. If others use different ones, these
+            take effect once they have left.
 
-    Raises a StartupError, such as StoreConflictError, or TimeoutError.
+    Raises TimeoutError after `open_timeout_s`, or a StartupError: ConfigError for an invalid setting,
+    and StoreConflictError if the store is open with settings that cannot be combined with these.
     """
     options: dict[str, Any] = {"timeout_s": seconds(timeout_s), **(client_options or {})}
     given = {name: value for name, value in settings.items() if value is not None}

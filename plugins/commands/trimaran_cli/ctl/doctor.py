@@ -14,6 +14,7 @@ from trimaran_cli.ctl.exits import EXIT_ERROR, bad_args
 from trimaran_cli.ctl.flags import Settings, command
 from trimaran_cli.ctl.printer import emit, unsupported
 from trimaran_cli.ctl.session import run_trio
+from trimaran_cli.wrapping import terminal_width, wrapped
 from trimaran_diagnostics.checkup.facts import Facts
 from trimaran_diagnostics.checkup.rules import CHECKS, examine
 
@@ -41,7 +42,10 @@ def doctor(settings: Settings, words: tuple[str, ...], skip: str) -> None:
         found, unchecked = check_directory(settings, facts)
         findings = sorted(findings + [(DIRECTORY, each) for each in found], key=lambda each: each[1].severity)
         facts = replace(facts, unchecked=[*facts.unchecked, *unchecked])
-    emit([report.as_json(facts, findings)] if settings.write_out == "json" else report.as_lines(facts, findings))
+    if settings.write_out == "json":
+        emit([report.as_json(facts, findings)])
+    else:
+        emit([part for line in report.as_lines(facts, findings) for part in wrapped(line, terminal_width())])
     if findings:
         click.get_current_context().exit(EXIT_ERROR)
 

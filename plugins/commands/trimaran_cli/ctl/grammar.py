@@ -17,6 +17,7 @@ import click
 from trimaran.platforms import is_broken_pipe
 from trimaran_cli.ctl.exits import EXIT_ERROR, EXIT_SIGINT, EXIT_SIGPIPE, bad_args
 from trimaran_cli.ctl.values import GoBool
+from trimaran_cli.wrapping import WrappingGroup
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -76,7 +77,7 @@ def _name_the_variable(error: click.UsageError) -> None:
             error.param_hint = str(error.param.envvar)
 
 
-class CtlGroup(click.Group):
+class CtlGroup(WrappingGroup):
     """A group that accepts the flags of its subcommands before their names, and shortened names."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:

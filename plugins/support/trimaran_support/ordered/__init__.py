@@ -20,15 +20,24 @@ __all__ = ["Database", "ReadRange", "ordered_storage"]
 def ordered_storage(name: str, summary: str, database: type[Database]) -> StoragePlugin:
     """Declare a storage plugin that keeps the state in `database`, and the Raft log in the built-in `segments`.
 
-    Return the result from your `trimaran_storage` hook. The log is not kept in the library, because a log must detect
-    its own damage, and a library may silently drop everything after one wrong byte.
+    >>> @hookimpl  # doctest: +SKIP
+    ... def trimaran_storage():
+    ...     return ordered_storage("simple", "one table in SQLite", Database)
+
+    `name` is what `--storage` selects, and `summary` its line in `trimaran plugins`. `database` is your
+    class with the methods of `Database`: `write`, `sync`, `view` and `close`. docs/plugins/storage.md
+    has a complete one.
+
+    The log is not kept in the library, because a log must detect its own damage, and a library may
+    silently drop everything after one wrong byte.
 
     Args:
         name: the value of `--storage`. The state's files in the data directory begin with it.
         summary: a few words for `trimaran plugins`.
         database: the class. It is called with a folder, which is empty or contains the database.
 
-    Raises ValueError if the class's `key_bytes_max` is too small, or if its `damage` is missing or matches every error.
+    Raises ValueError if the class's `key_bytes_max` is too small, or if its `damage` is missing or
+    matches every error.
     """
     if re.search(getattr(database, "damage", None) or "", ""):
         raise ValueError(f"{database.__name__}.damage must be a regular expression for the errors that mean corruption")

@@ -339,7 +339,12 @@ BUGS = [
         "first in, first out",
     ),
     (
-        Mutation("a nested lock waits", "trimaran_client.locks.uses:Uses.check_not_nested", "uses is self", "False"),
+        Mutation(
+            "a nested lock waits",
+            "trimaran_client.locks.open_blocks:OpenBlocks.check_not_nested",
+            "blocks is self",
+            "False",
+        ),
         lambda plan: has(plan, "lock"),
         "lock object",
     ),
