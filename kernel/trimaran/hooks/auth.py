@@ -1,5 +1,7 @@
 """The auth plugin interface: authentication, that is, which user makes a request, and in which groups.
 
+Start with `AuthPlugin`, which has an example, or with `trimaran plugin new auth NAME`.
+
 What that user may do is decided by authorizers: see trimaran.hooks.policy. Authentication may depend on this member's
 files and on other systems, and may take time. So plugins do it before anything goes into the log.
 
@@ -185,6 +187,7 @@ class CertificateName(str):
 class Caller(NamedTuple):
     """What is known about a client without a token.
 
+    `peer` is its address, usually host:port, and `metadata` has the request's headers.
     `common_name` is from a verified certificate. It is a `CertificateName` if the frontend reports O and OU.
     """
 

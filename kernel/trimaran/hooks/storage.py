@@ -1,5 +1,7 @@
 """The storage plugin interface.
 
+Start with `StoragePlugin`, which has an example, or with `trimaran plugin new storage NAME`.
+
 It has two parts over one data directory, provided by one plugin or by two:
 
 * a **log** stores the Raft log: durable on return, replayed after a crash;

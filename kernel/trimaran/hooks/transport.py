@@ -1,5 +1,7 @@
 """The peer transport plugin interface: links between the members of a cluster.
 
+Start with `TransportPlugin`, which has an example, or with `trimaran plugin new transport NAME`.
+
 A transport is chosen by the scheme of a peer URL. Its entry point has the scheme's name; `http://` is read as `tcp://`,
 `https://` as `tls://` (see `canonical`). It listens, dials, authenticates the other side if it can, and transports
 framed messages without looking into them. Everything runs on the node's trio thread, which no call may hold for 50 ms.

@@ -444,7 +444,8 @@ class BaseClient(Named):
             key: the key, or with `prefix`, the beginning of the keys.
             prefix: treat `key` as a prefix.
             since: begin at this time; see `revision_at`.
-            start_revision: begin at this revision. By default, it begins with the oldest that the store has kept.
+            start_revision: begin at this revision. By default, it begins with the oldest that the store has
+                kept.
 
         Raises HistoryCompacted if that start has been discarded.
         """
@@ -600,7 +601,7 @@ class BaseClient(Named):
             lease_id: the new lease's ID. By default, a random one is chosen.
             revoke: if False, the lease is left to expire after the block, instead of ending with it.
 
-        Entering raises LeaseExists if `lease_id` is in use.
+        Entering raises LeaseExist if `lease_id` is in use.
         """
         return HeldLease(self.backend, ttl_s, lease_id, revoke=revoke)
 
@@ -610,7 +611,7 @@ class BaseClient(Named):
         >>> lease = store.lease_grant(60)
         >>> _ = store.put("offers/1", b"tea", lease=lease.id), store.put("offers/2", b"cake", lease=lease.id)
 
-        By default, a random ID is chosen. Raises LeaseExists if `lease_id` is in use.
+        By default, a random ID is chosen. Raises LeaseExist if `lease_id` is in use.
         """
         return await grant_lease(self.backend, whole_seconds(ttl_s), lease_id)
 

@@ -250,6 +250,9 @@ class Client(SessionClient):
         background. A job that fails, or whose process dies, is delivered again, so make jobs safe to
         repeat.
 
+        To record a result exactly once, pass it to `job.ack`. End a worker's script with the consumer's
+        `wait()`, which lets the current job finish on SIGTERM.
+
         Args:
             name: the queue owns every key under `{name}/`. Give all of its consumers the same options.
             ttl_s: how long a dead consumer can keep its job, 10 s by default. A job may take longer.

@@ -8,7 +8,7 @@
 `settings.TRIMARAN` has the arguments of `trimaran.open_store_blocking`, such as
 `{"location": BASE_DIR / "data"}`. `store` opens at its first call. Its consumers and periodic jobs
 run only after `start()`, so call that at the end of `wsgi.py`. For tests, see
-`trimaran_django.testing`. docs/django.md has more.
+`trimaran_django.testing`. It needs no entry in `INSTALLED_APPS`.
 """
 
 from trimaran_django.asgi import stop_at_shutdown

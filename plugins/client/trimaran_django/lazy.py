@@ -84,7 +84,7 @@ def _deriving(method: Callable[..., object], real: type) -> Callable[..., _Lazy]
         given = signature.bind(self, *args, **kwargs).arguments
         return kind(self._later(method.__name__, *args, **kwargs), given.get("name", given.get("key")))
 
-    derive.__doc__ = method.__doc__
+    derive.__name__, derive.__doc__ = method.__name__, method.__doc__
     return derive
 
 

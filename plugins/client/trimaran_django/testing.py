@@ -1,4 +1,8 @@
-"""Gives each test an empty store in memory, and runs its jobs on request."""
+"""Gives each test an empty store in memory, and runs its jobs on request.
+
+`manage.py test` needs no setup. For another script, set `TEST_RUNNER = "trimaran_django.testing.Runner"`, and for pytest, add
+`-p trimaran_django.fixtures` to its `addopts`.
+"""
 
 from __future__ import annotations
 

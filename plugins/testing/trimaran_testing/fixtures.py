@@ -8,10 +8,10 @@ Put this line into the top conftest.py, or into a test module, and then name a f
         assert trimaran_store.put_if_missing("seats/1A", b"ada")
         assert not trimaran_store.put_if_missing("seats/1A", b"grace")
 
-Nothing registers itself with pytest, so other test suites are not affected. Stores are in memory, the system chooses the
-ports, and logs go to `logging` as "trimaran". The server runs in a thread of the test process: it starts in a fraction of a
-second, and child processes can connect to it as to any other server. Only `trimaran_store` is on disk, and has a process of
-its own.
+Nothing registers itself with pytest, so other test suites are not affected. The system chooses the
+ports, and logs go to `logging` as "trimaran". The server runs in a thread of the test process: it
+starts in a fraction of a second, and child processes can connect to it as to any other server.
+`trimaran_store` is on disk, and has a process of its own; the other stores are in memory.
 """
 
 from __future__ import annotations
@@ -78,7 +78,7 @@ def trimaran_server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Trimar
 
 @pytest.fixture(scope="session")
 def trimaran_endpoint(trimaran_server: TrimaranServer) -> str:
-    """The address of that server as host:port, for any etcd client.
+    """The address of `trimaran_server` as host:port, for any etcd client.
 
     For example:
 
@@ -91,7 +91,7 @@ def trimaran_endpoint(trimaran_server: TrimaranServer) -> str:
 
 @pytest.fixture
 def trimaran_clean(trimaran_server: TrimaranServer) -> TrimaranServer:
-    """That server, without the keys and leases of earlier tests.
+    """`trimaran_server`, without the keys and leases of earlier tests.
 
     For example:
 

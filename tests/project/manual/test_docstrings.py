@@ -4,6 +4,7 @@ In an example, `trimaran` is imported, `store` is an empty blocking store, and t
 """
 
 import ast
+import builtins
 import doctest
 import inspect
 import pydoc
@@ -18,6 +19,7 @@ import trimaran
 from tests.project.manual.hover import hovers
 from tests.servers import REPOSITORY, child_environment
 from trimaran.client import BlockingClient, Client
+from trimaran.hooks import auth, storage, transport
 from trimaran.recipes import BlockingWorkQueue
 
 DJANGO = """
@@ -121,6 +123,14 @@ def test_each_recipe_that_the_guides_call_has_an_example():
     called = set(re.findall(r"\brecipes\.(\w+)\(", guides)) - {"Endpoint"}
     assert len(called) > 8
     assert [name for name in called if not shows_blocking_code(inspect.getdoc(getattr(trimaran.recipes, name)))] == []
+
+
+def test_errors_that_docstrings_name_exist():
+    modules = (builtins, trimaran, trimaran.errors, trimaran.recipes, trimaran.client, storage, transport, auth)
+    sentences = re.findall(r"(?s)\b[Rr]aises\b(.*?)(?:\.\s|\Z)", " ".join(EXAMPLES.values()))
+    named = set(re.findall(r"(?<![`\w])(?:[A-Z][a-z]+){2,}\b", " ".join(sentences)))
+    assert len(named) > 30
+    assert [name for name in named if not any(hasattr(module, name) for module in modules)] == []
 
 
 def test_help_begins_with_an_example():

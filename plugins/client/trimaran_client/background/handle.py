@@ -25,7 +25,7 @@ class Handle:
         >>> consumer = store.work_queue("emails").consume(print)
         >>> consumer.stop()
 
-        A job may stop its own consumer; that call does not wait.
+        With an async store, `await` it. A job may stop its own consumer; that call does not wait.
         """
         if worker := self._workers.get(Process.current):
             worker.request_stop()
@@ -45,8 +45,9 @@ class Handle:
         >>> _ = emails.enqueue(b"the last job")
         >>> consumer.wait()
 
-        In the main thread, SIGTERM stops all of the store's consumers and periodic jobs, and lets their
-        current jobs finish. Raises RuntimeError if it was not started in this process.
+        With an async store, `await` it. In the main thread, SIGTERM stops all of the store's consumers and
+        periodic jobs, and lets their current jobs finish. Raises RuntimeError if it was not started in this
+        process.
         """
         with catching_sigterm() as sigterm:
             await self._wait(sigterm)

@@ -70,10 +70,8 @@ class BlockingClient(Adapter[Client]):
     """
 
     def __init__(self, portal: Portal[Any], inner: Client, here: Client | None = None) -> None:
-        """`inner` is the async client, for use in the portal's thread only.
-
-        `here` is the same client for the calling thread, if its backend can block it: its coroutines never wait for a loop.
-        """
+        # `inner` is the async client, for use in the portal's thread only. `here` is the same client for the calling thread, if
+        # its backend can block it: its coroutines never wait for a loop.
         self.binding = Binding(portal, inner, here=here)
         #: The keys of the running increments.
         self._counting: list[KeyLike] = []

@@ -44,7 +44,7 @@ class BlockingConsumer(BlockingHandle[Consumer]):
 
 
 class BlockingPeriodicJob(BlockingHandle[PeriodicJob]):
-    """See `PeriodicJob`. Each run has a worker thread, in which an async function runs under `asyncio.run`."""
+    """The result of `store.periodic`. Each run has a worker thread, in which an async function runs under `asyncio.run`."""
 
     last_run = blocking(PeriodicJob.last_run)
 

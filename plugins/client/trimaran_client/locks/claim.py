@@ -88,19 +88,23 @@ class Claim(Named):
 
     @property
     def lost(self) -> bool:
+        """Whether it is known to be lost."""
         if is_lost := self._loss.happened:
             self._loss.was_seen = True
         return is_lost
 
     async def wait_lost(self) -> None:
+        """Wait until it is lost."""
         self._check_not_left()
         await self._loss.wait()
 
     def check(self) -> None:
+        """Raise LockLost, or for a job JobLost, if it is lost. Call this now and then in long work, to stop early."""
         self._check_not_left()
         self._loss.check()
 
     def cancel_on_loss(self) -> AbstractContextManager[anyio.CancelScope]:
+        """Interrupt a block if it is lost, as for a lock."""
         self._check_not_left()
         return self._loss.cancelling()
 
@@ -294,7 +298,7 @@ class Holder(ABC):
         self._held().check()
 
     def cancel_on_loss(self) -> AbstractContextManager[anyio.CancelScope]:
-        """Interrupt a block if this is lost, and raise LockLost or LeadershipLost from it.
+        """Interrupt a block if this is lost, and raise LockLost, LeadershipLost or JobLost from it.
 
         >>> with store.lock("locks/report") as lock, lock.cancel_on_loss():
         ...     _ = store.put("progress", b"1")

@@ -164,7 +164,7 @@ class WorkQueue(Named):
 
         An ordinary function runs in a thread, and calls the job's methods without `await`. With an async
         store, an async function runs in its event loop, and is cancelled if its job is lost. With a
-        blocking store, it runs under asyncio in a thread.
+        blocking store, it runs under asyncio in a thread. Do not `await` the call of `consume` itself.
         """
         adapt = (lambda job: job) if inspect.iscoroutinefunction(function) else JobForThread
         return self._consume(JobFunction(function, has_own_loop=False, is_consumer=True), adapt)

@@ -11,8 +11,16 @@ Locks, queues, sessions, elections and namespaces are methods of the store; thei
 for annotations and `except`. The names with `Blocking` or `_blocking` are for a blocking store, and
 have the examples. The others are for an async one.
 
-docs/recipes.md describes them. The names are listed in `__init__.pyi`; the blocking ones are
-defined in trimaran_client.blocking. Each is imported on first use, because restoring a snapshot
+    BlockingBarrier, BlockingDoubleBarrier    make processes wait for each other
+    BlockingRWMutex                           a lock for many readers or one writer
+    BlockingCache, leasing_blocking           read from a local copy
+    BlockingEndpointManager                   register and discover the addresses of a service
+    stm_blocking                              run a function as a transaction
+    copy_blocking                             copy a prefix to another store
+    save_snapshot_blocking, restore_snapshot  save the store to a file, and make a new one from it
+
+The rest of this text is for contributors. The names are listed in `__init__.pyi`; the blocking ones
+are defined in trimaran_client.blocking. Each is imported on first use, because restoring a snapshot
 imports the kernel and a queue does not.
 
 rwmutex.py          a lock for many readers or one writer
