@@ -1,7 +1,11 @@
-"""The background process that hosts a shared store, from its launch (trimaran_host/shared/launch.py) to its exit.
+"""Runs the background process that hosts a shared store, from its launch (trimaran_host/shared/launch.py) to its exit.
 
-It stops in order when its last client has gone, when its lock is replaced or removed, or on SIGTERM.
-Any remaining clients then start another, unless there is a successor (succession.py).
+`main` starts the node, listens on the store's socket, and reports to the launching client that it is ready or why it
+has failed.
+
+The host shuts down cleanly when its last client has gone, when its lock file is replaced or removed, or on SIGTERM. Any
+remaining clients then start another host, unless a successor is taking over (succession.py). So killing the host does
+not close the store: to close it, stop the programs that have it open.
 """
 
 from __future__ import annotations
@@ -133,6 +137,8 @@ def _report(failure: dict[str, str] | None) -> None:
 
 
 class _Host:
+    """The background host: `run` serves the store, and `watch` decides on another thread when to stop."""
+
     def __init__(self, run: RunDirectory, lock: int, role: Role, terms: Terms) -> None:
         self._run, self._role, self._terms = run, role, terms
         self.lock = LockFile(run.host_lock, lock)

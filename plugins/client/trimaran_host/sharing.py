@@ -1,4 +1,11 @@
-"""What every host does: it listens in the data directory, and revokes the leases of clients that have died."""
+"""Serves a shared store's clients: listens in the data directory, and revokes the leases of clients that have died.
+
+Both kinds of host use this: the background process, and `trimaran serve`.
+
+Each client keeps a file locked, in which it lists its leases (shared/run_directory.py). If a worker is killed while it
+holds a lock, the host finds its file unlocked and revokes those leases. The next waiter then gets the lock without
+waiting for the TTL. The file is deleted last, so if the host dies in between, the next host finishes the job.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,8 @@
-"""Changes the terms of a store that stays open (trimaran_host/shared/terms.py).
+"""Replaces a running host by a *successor*, which changes the release or the settings of a store that stays open.
 
-A successor is launched with `next.lock`, and checks its settings while the old host still serves.
+trimaran_host/shared/decision.py decides when that is due. A successor is launched with `next.lock`, and checks its
+settings while the old host still serves. If a reload names a plugin that is not installed, for example, the successor
+fails before it has stopped anything, and the clients keep their host.
 """
 
 from __future__ import annotations

@@ -1,13 +1,18 @@
-"""The task `backup`: archives full snapshots and the log entries between them. See docs/backup.md.
+"""The task `backup`: archives full snapshots and the log entries between them, and restores them. See docs/backup.md.
 
-archiver.py is the task. changes.py uploads, at the pace of pacing.py; reviews.py adds snapshots (snapshots.py) and deletes
-files (expiry.py); keeper.py writes the heartbeat. names.py, files.py, ages.py and about.py define a folder's format, and
-destination.py where it is kept. catalog.py decides what can be restored, inspection.py reads the files, and replay.py and
-recovery.py carry out a restore.
+An *archive* is everything below the backup URL. It has a *folder* for each history of the store: a restored store
+begins a new one. A folder has snapshots, files of changes, and a *head*, which says up to where the folder is complete.
 
-ownership.py decides which store is current, from the archive's claims.py and a directory's tenure.py. starting.py restores
-that store's folder (latest.py) into an empty directory (staging.py) or an outdated one (returning.py, guard.py),
-and standby.py waits for its owner. origins.py records each restore, and superseded.py deletes the earlier folders in time.
+archiver.py is the task. changes.py uploads, at the pace of pacing.py; reviews.py adds snapshots (snapshots.py) and
+deletes files (expiry.py); keeper.py writes the heartbeat. names.py, files.py, ages.py and about.py define a folder's
+format, and destination.py where it is kept. catalog.py decides what can be restored, inspection.py reads the files, and
+replay.py and recovery.py carry out a restore.
+
+ownership.py decides which store is current, from the archive's claims.py and a directory's tenure.py. starting.py
+restores that store's folder (latest.py) into an empty directory (staging.py) or an outdated one (returning.py,
+guard.py), and standby.py waits for its owner. origins.py records each restore, and superseded.py deletes the earlier
+folders in time.
+docs/design.md#an-automatic-restore follows a start through these modules.
 """
 
 from __future__ import annotations

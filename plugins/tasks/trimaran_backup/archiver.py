@@ -1,4 +1,10 @@
-"""The task itself, and its metrics. All I/O runs on threads, so a slow destination delays only the archive."""
+"""Runs the backup task in a member: uploads changes, adds snapshots, keeps the store's claim, and reports metrics.
+
+The task does nothing while the store is a standby. At a clean stop, `Archiver.at_stop` uploads the last writes and only
+then marks the claim as closed, so a standby that takes over has all of them.
+
+All I/O runs on threads, so a slow destination delays only the archive.
+"""
 
 from __future__ import annotations
 

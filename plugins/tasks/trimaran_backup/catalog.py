@@ -16,7 +16,7 @@ from trimaran_backup.destination import Destination, listing
 from trimaran_backup.errors import ArchiveError, MixedHistoriesError
 from trimaran_backup.files import read_head
 from trimaran_backup.names import HEAD, ArchiveFile, FileKind, FolderName
-from trimaran_backup.ranges import Plan, find_ranges
+from trimaran_backup.ranges import RestorePlan, find_ranges
 from trimaran_backup.ranges import Target as Target
 from trimaran_support.journal import Point
 
@@ -101,7 +101,7 @@ class Catalog:
         """Whether the newest point can be restored."""
         return bool(self.ranges) and self.tip is not None and self.ranges[-1].end.index == self.tip.index
 
-    def plan(self, target: Target) -> Plan:
+    def plan(self, target: Target) -> RestorePlan:
         """Choose the files that restore `target`. Raises ArchiveError if the target cannot be restored."""
         self.check_origin()
         if target == Target():

@@ -1,8 +1,13 @@
-"""The notes beside an archive's folders that record which store owns it. Pure: their names say everything.
+"""Reads which store owns an archive from the *notes*, which are empty files beside the archive's folders.
+
+Pure: a note's name holds all of its information, so one listing is enough. ownership.py writes the notes.
 
     claim-N-ID          the store with the folder ID has claimed the archive. The highest N is the owner's
     closed-N-ID-SECOND  that owner has closed, and left a head of this date
     aside-ID            the folder belongs to a store that has not claimed the archive
+
+For example, `claim-1-aaaaaaaa` and `claim-2-bbbbbbbb` mean that the store with the folder bbbbbbbb has taken over. Without
+a `closed-2` note, that store is either running or was killed, and only its heartbeat tells which.
 
 A folder with neither a claim nor an `aside` note is from a release before 0.7, which ignores these notes.
 """
@@ -36,7 +41,7 @@ def aside_note(folder_id: str) -> str:
 
 
 class Root:
-    """One listing of an archive.
+    """One listing of an archive's top level: its folders, and the notes beside them.
 
     Attributes:
         folders: by their IDs, oldest first.

@@ -1,4 +1,7 @@
-"""The part of the task that keeps a store's claim: it writes the heartbeat, and looks for a newer claim.
+"""Keeps a running store's claim on its archive: writes the heartbeat, and checks whether another store has taken over.
+
+If this process is frozen for a minute, for example, a standby claims the archive. `watch` finds that claim when the
+process resumes, and a store with `backup_restore` then refuses writes.
 
 Neither loop waits for uploads: otherwise a slow upload would make a standby conclude that the owner is dead.
 """

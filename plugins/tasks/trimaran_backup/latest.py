@@ -1,7 +1,13 @@
-"""Chooses the folder for an automatic restore. Everything here blocks, and raises ArchiveError.
+"""Chooses which of an archive's folders an automatic restore takes.
 
-That is the last one claimed (claims.py). Releases before 0.7 made no claims, so one of their folders counts if it is newer,
-unless it is an unchanged copy of a state that another has continued, as after a one-off container.
+It takes the folder of the store that has claimed the archive last (claims.py). Dates and revisions do not decide: after
+someone has restored yesterday's state by hand, the right folder has a lower revision than the one before it.
+
+Releases before 0.7 made no claims, so one of their folders counts if it is newer. The exception is an unchanged copy of
+a state that another folder has continued. For example, a one-off container restores revision 100 and exits without a
+write, while production continues to revision 150. Its folder is the newer one, but production's is restored.
+
+Everything here blocks, and raises ArchiveError.
 """
 
 from __future__ import annotations

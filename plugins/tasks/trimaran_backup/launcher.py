@@ -1,4 +1,8 @@
-"""What the backup knows about the program that runs its node. Importing it is quick."""
+"""Lets the backup and the program that runs its node call each other, without the backup importing that program.
+
+For example, a standby that needs newer data calls `restart`. A shared store's host then exits, and its clients start
+the next one. `trimaran serve` exits with an error, and has to be started again. Importing this module is quick.
+"""
 
 from __future__ import annotations
 

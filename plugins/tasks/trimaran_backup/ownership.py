@@ -1,9 +1,17 @@
-"""Which store owns an archive: claims it, notices a newer claim, and leaves a note at a clean close.
+"""Decides which store owns an archive, so that only one of the stores with the same backup URL is current.
 
-A store claims by writing its note, and listing again: it withdraws if it sees a rival. That needs no conditional write, which
-several S3 services lack or mishandle. The owner's heartbeat is the head of its folder.
-Invariants: of two concurrent claims at most one succeeds. No store claims while it hears the heartbeat of another, nor over
-writes that it lacks, unless a person has restored an earlier point. All methods block, and raise ArchiveError.
+A store claims the archive, checks regularly for a newer claim, and leaves a note when it closes cleanly. The owner's
+heartbeat is the head of its folder, which it rewrites even if nothing changes. The archive is *free* once the owner has
+closed, or has been silent for SILENCE_S.
+
+A store claims by writing its note and listing the archive again, and it withdraws if it sees a rival. If two new
+containers claim at the same moment, at least one sees the other's note. Both may withdraw, and then they try again
+after random pauses. This needs no conditional write, which several S3 services lack or mishandle.
+
+Invariants: of two concurrent claims at most one succeeds. No store claims while it hears the heartbeat of another. Nor
+does it claim over writes that it lacks, unless a person has restored an earlier point: a standby that has restored
+revision 100 must first load the rest if the owner has closed at revision 120.
+All methods block, and raise ArchiveError.
 """
 
 from __future__ import annotations
@@ -23,7 +31,7 @@ from trimaran_backup.errors import ArchiveError, ForbiddenError
 from trimaran_backup.files import read_head, write_note
 from trimaran_backup.latest import LatestFolder, latest_folder
 from trimaran_backup.names import ArchiveFile
-from trimaran_backup.tenure import Source, State, Tenure
+from trimaran_backup.tenure import RestoredFrom, Tenure, TenureState
 
 #: The longest time between two heartbeats, and the silence after which the owner counts as dead.
 HEARTBEAT_S = 8.0
@@ -41,6 +49,8 @@ DISPLACED: Final = (
 
 
 class Verdict(Enum):
+    """The outcome of one attempt to claim the archive (`Ownership.contend`)."""
+
     CLAIMED = auto()
     WAITING = auto()  # for the owner to close or fall silent, or after a rival's claim
     YIELDING = auto()  # a new standby could claim, but this one leaves it time, or has no write that waits
@@ -159,7 +169,7 @@ class Ownership:
 
     @property
     def may_claim(self) -> bool:
-        is_waiting = self.tenure.state in (State.CANDIDATE, State.UNCLAIMED)
+        is_waiting = self.tenure.state in (TenureState.CANDIDATE, TenureState.UNCLAIMED)
         return is_waiting and self.tenure.source is not None and self.newer is None and not self._is_only_a_copy
 
     @property
@@ -213,7 +223,12 @@ class Ownership:
             self.destination.delete(str(claim))
             return False
         self.update(
-            is_essential=True, state=State.OWNER, silent="", is_yielding=False, has_heard_owner=False, first_pulse=""
+            is_essential=True,
+            state=TenureState.OWNER,
+            silent="",
+            is_yielding=False,
+            has_heard_owner=False,
+            first_pulse="",
         )
         self.is_current = True
         with suppress(ArchiveError):  # the next claim deletes them
@@ -242,10 +257,10 @@ class Ownership:
             old, state = self.tenure.folder_id, self.tenure.state
             was_current = [each.id for each in root.candidates()[-1:]] == [old]
             self.is_current, self._seen, self._is_watching = False, None, False
-            source = Source(old, 0, 0, is_rewind=True) if was_current else None
+            source = RestoredFrom(old, 0, 0, is_rewind=True) if was_current else None
             self.update(
                 folder_id=new_id,
-                state=state if state is State.DISPLACED else State.CANDIDATE,
+                state=state if state is TenureState.DISPLACED else TenureState.CANDIDATE,
                 source=source,
                 first_pulse="",
             )
@@ -269,7 +284,7 @@ class Ownership:
             claim = root.claim_of(self.tenure.folder_id)
             if claim is None or claim in root.closed:
                 return self._claim(root)
-            self.update(state=State.OWNER, claim=max(claim.number, self.tenure.claim), is_closed=False)
+            self.update(state=TenureState.OWNER, claim=max(claim.number, self.tenure.claim), is_closed=False)
             self.is_current = True
             return True
 
@@ -279,7 +294,7 @@ class Ownership:
             root, tenure = self.look(), self.tenure
             own, source = tenure.folder_id, tenure.source
             claim = root.claim_of(own)
-            if tenure.state is State.DISPLACED:
+            if tenure.state is TenureState.DISPLACED:
                 self._stay_aside(root)
                 self.step_down()
             elif not root.has_other_stores(own) and not claim:
@@ -292,7 +307,7 @@ class Ownership:
                     self.reopen(root)
                 elif not self.may_be_withdrawn(root):
                     self.step_down()
-            elif source and source.folder_id in root.folders and tenure.state is not State.OWNER:
+            elif source and source.folder_id in root.folders and tenure.state is not TenureState.OWNER:
                 verdict = self.contend(now, unix_time)
                 if verdict is not Verdict.CLAIMED:
                     self._stay_aside(root)
@@ -304,7 +319,7 @@ class Ownership:
                     self._warn()
             else:
                 self._stay_aside(root)
-                self.step_down() if tenure.state is State.OWNER else self._refuse_unrelated()
+                self.step_down() if tenure.state is TenureState.OWNER else self._refuse_unrelated()
 
     def may_be_withdrawn(self, root: Root) -> bool:
         """Whether the last claim is one that it sees for the first time, and that has no folder yet."""
@@ -329,13 +344,17 @@ class Ownership:
         tenure, own = self.tenure, self.tenure.folder_id
         if not (root.claim_of(own) or root.is_older_release(own) or root.is_aside(own)):
             self.update()
-            if not (tenure.has_heard_owner or (tenure.state is State.OWNER and self.gate is not None)):
+            if not (tenure.has_heard_owner or (tenure.state is TenureState.OWNER and self.gate is not None)):
                 self._announce_origin(root)
             elif tenure.source and tenure.source.note in root.names:
                 self.destination.delete(tenure.source.note)
             write_note(self.destination, aside_note(own), b"")
 
     def step_down(self) -> None:
+        """Stop being the current store, because another one owns the archive.
+
+        A store with a write gate is displaced, and refuses writes from now on. Any other store only logs a warning.
+        """
         self.is_current = False
         if self.gate is None:
             self._warn()
@@ -344,7 +363,7 @@ class Ownership:
             self._log.error(
                 "backup_displaced", reason=reason, next_step="its last writes can be restored from its own folder"
             )
-            self.update(state=State.DISPLACED)
+            self.update(state=TenureState.DISPLACED)
 
     def _warn(self) -> None:
         if not self._has_warned:

@@ -43,7 +43,9 @@ class Target(NamedTuple):
         return self.second is None or point.made < self.second
 
 
-class Plan(NamedTuple):
+class RestorePlan(NamedTuple):
+    """The files that restore one point: a snapshot, and the changes to apply to it."""
+
     snapshot: ArchiveFile
     changes: list[ArchiveFile]
 
@@ -65,7 +67,7 @@ class Range(NamedTuple):
         times = f" ({format_time(start.second)} to {format_time(end.second)})" if start.second <= end.second else ""
         return f"revisions {start.revision} to {end.revision}{times}"
 
-    def plan(self, target: Target) -> Plan:
+    def plan(self, target: Target) -> RestorePlan:
         """For a target within the range. Of overlapping files, it takes those that reach furthest."""
         snapshot = next(each for each in reversed(self.snapshots) if target.is_within(_start_of(each), self.end))
         needed: list[ArchiveFile] = []
@@ -78,7 +80,7 @@ class Range(NamedTuple):
                     before = reached
                 needed.append(file)
                 reached = file.end
-        return Plan(snapshot, needed)
+        return RestorePlan(snapshot, needed)
 
 
 def _start_of(snapshot: ArchiveFile) -> Point:

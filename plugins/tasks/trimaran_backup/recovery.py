@@ -1,7 +1,7 @@
-"""Reads a point of an archive: into a new data directory, or key by key. Everything here blocks.
+"""Restores a point of an archive into a new data directory, or makes the keys at that point available for reading.
 
-The point is first rebuilt in a temporary SQLite file, which is encrypted if the archive is. That takes as much disk as a
-member with this state, and memory for its index.
+The point is first rebuilt in a temporary SQLite file (replay.py), which is encrypted if the archive is. That takes as
+much disk space as a member with this state, and memory for its index. Everything here blocks.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from trimaran_backup.inspection import Inspector, Progress, no_progress
 from trimaran_backup.latest import latest_folder
 from trimaran_backup.ranges import Target as Target
 from trimaran_backup.replay import Rebuilt, rebuilt
-from trimaran_backup.tenure import Source, Tenure, write_tenure
+from trimaran_backup.tenure import RestoredFrom, Tenure, write_tenure
 from trimaran_backup.urls import open_destination
 from trimaran_encrypted import Encryption, Keyring
 from trimaran_support.temporary import temporary_folder
@@ -97,7 +97,7 @@ def restore_by_hand(
     if catalog.tip is not None:
         folder_id, revision = catalog.files[0].folder_id, found.restored.revision - bump_revision
         is_rewind = revision < catalog.tip.revision or not (current or _is_current(str(catalog.folder), folder_id))
-        source = Source(folder_id, catalog.tip.index, revision, is_rewind)
+        source = RestoredFrom(folder_id, catalog.tip.index, revision, is_rewind)
         write_tenure(config.data_dir, Tenure(secrets.token_hex(4), source=source))
     return found._replace(problems=[*problems, *found.problems])
 

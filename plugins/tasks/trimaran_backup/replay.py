@@ -1,4 +1,7 @@
-"""Rebuilds the state at a point of an archive, offline: a snapshot, and then the log entries after it.
+"""Rebuilds the state at a point of an archive, offline: installs a snapshot, and then applies the log entries after it.
+
+For revision 150, it might install the snapshot of revision 100 and apply the entries from there. If that snapshot turns
+out to be damaged, it starts again from an earlier one, provided that the archive has all the changes since.
 
 Invariant: the result is a state that the cluster had, or ArchiveError is raised.
 """
@@ -16,7 +19,7 @@ from trimaran_backup.errors import ArchiveError, UnusableError
 from trimaran_backup.files import LINK_BYTES
 from trimaran_backup.inspection import Inspector, Progress
 from trimaran_backup.names import ArchiveFile
-from trimaran_backup.ranges import Plan, Target
+from trimaran_backup.ranges import RestorePlan, Target
 from trimaran_support.journal import decode_entries
 from trimaran_tools import Replay, ReplayError, install_snapshot, proposed_second
 
@@ -52,7 +55,7 @@ def rebuilt(
             return
 
 
-def _replay(inspector: Inspector, plan: Plan, target: Target, state: StateStore, progress: Progress) -> Target:
+def _replay(inspector: Inspector, plan: RestorePlan, target: Target, state: StateStore, progress: Progress) -> Target:
     try:
         with inspector.open(plan.snapshot) as (snapshot, _):
             install_snapshot(snapshot, state)

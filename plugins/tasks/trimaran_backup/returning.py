@@ -1,4 +1,12 @@
-"""Compares an existing store with its archive. Blocks."""
+"""Finds out whether a data directory that already has a store is behind its archive, and so must be replaced.
+
+For example, a container is killed, another one takes over on a new volume, and later the first volume is used again.
+That store is *behind*, because another one has claimed the archive since. If no other store has, it is still current
+and keeps its data, including the writes that it had not uploaded.
+
+If the archive belongs to an unrelated store, neither may replace the other, and the start fails. Everything here
+blocks.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +23,7 @@ from trimaran_backup.destination import listing
 from trimaran_backup.errors import ArchiveError
 from trimaran_backup.latest import latest_folder
 from trimaran_backup.ownership import Ownership
-from trimaran_backup.tenure import State, read_tenure
+from trimaran_backup.tenure import TenureState, read_tenure
 from trimaran_backup.urls import open_destination
 
 _REOPENINGS_MAX: Final = 4
@@ -27,6 +35,8 @@ class UnrelatedError(Exception):
 
 
 class Currency(Enum):
+    """Whether a store is up to date with its archive."""
+
     CURRENT = auto()
     BEHIND = auto()  # another store, or a later copy of this one, has owned the archive since
     UNKNOWN = auto()  # the store has not recorded its folder yet
@@ -35,7 +45,7 @@ class Currency(Enum):
 def currency_of(data_dir: Path, url: str) -> Currency:
     """Compare a lone store, which may be running. Changes nothing. Raises ArchiveError, StorageError."""
     earlier = read_tenure(data_dir)
-    if earlier and earlier.state is State.DISPLACED:  # as at a start, this needs no archive
+    if earlier and earlier.state is TenureState.DISPLACED:  # as at a start, this needs no archive
         return Currency.BEHIND
     destination = open_destination(url)
     root = Root(listing(destination))
@@ -56,7 +66,7 @@ def currency_of(data_dir: Path, url: str) -> Currency:
         )
     except UnrelatedError:
         return Currency.BEHIND
-    return Currency.BEHIND if is_outdated or tenure.state is State.DISPLACED else Currency.CURRENT
+    return Currency.BEHIND if is_outdated or tenure.state is TenureState.DISPLACED else Currency.CURRENT
 
 
 def is_behind(ownership: Ownership, older_cluster_id: int | None = None) -> bool:
@@ -84,13 +94,13 @@ def is_behind(ownership: Ownership, older_cluster_id: int | None = None) -> bool
 
 def _is_candidate(ownership: Ownership, root: Root) -> bool:
     own = ownership.tenure.folder_id
-    return ownership.tenure.state is State.STANDBY or not (root.claim_of(own) or root.is_older_release(own))
+    return ownership.tenure.state is TenureState.STANDBY or not (root.claim_of(own) or root.is_older_release(own))
 
 
 def _is_candidate_behind(ownership: Ownership, root: Root) -> bool:
     tenure = ownership.tenure
-    is_restored = tenure.state is not State.OWNER and tenure.source and tenure.source.folder_id in root.folders
-    if not (tenure.state is State.STANDBY or is_restored):
+    is_restored = tenure.state is not TenureState.OWNER and tenure.source and tenure.source.folder_id in root.folders
+    if not (tenure.state is TenureState.STANDBY or is_restored):
         raise UnrelatedError("has another store's backup")
     is_outdated = ownership.is_outdated(root)
     if is_outdated and root.is_aside(tenure.folder_id):

@@ -1,7 +1,11 @@
-"""Fills an empty data directory so that the next attempt can undo an interrupted one. Everything here blocks.
+"""Moves a restored store into an empty data directory, in such a way that the next attempt can undo an interrupted one.
 
-Invariants: until the directory is complete, it has a folder that keeps members from starting in it. A file outside that
-folder is deleted only if a note in the folder, written before the file, claims it.
+The store is built in a subfolder, and its files are moved up when it is complete. If the process is killed halfway, the
+next restore deletes what was left and starts again. Everything here blocks.
+
+Invariants: until the directory is complete, that subfolder exists and keeps members from starting in it. A file outside
+the subfolder is deleted only if a note in the subfolder, written before the file, lists it. So a file that the user has
+put into the directory since the interruption is not deleted.
 """
 
 from __future__ import annotations

@@ -1,14 +1,20 @@
-"""A store that has started beside a live owner: it serves the restored point, and changes nothing until it may claim.
+"""Runs a *standby*: a restored store that waits for the archive's owner to stop, and then takes over.
 
-the archive                                  the standby
-has a live owner, or does not answer         waits
-is free, and has nothing newer               claims it, and continues in place
-is free, and has newer data                  is restarted with that, or refuses writes if it cannot be
-is free, but refuses the claim repeatedly    continues without one: a full archive must not prevent a start
+In a rolling deployment, the new container starts while the old one still runs. It serves reads of the restored point,
+and changes nothing until it may claim the archive (ownership.py). At each look at the archive, it does one of these:
 
-After five minutes, it is either a new container whose predecessor drains slowly, or a worker that someone has forgotten.
-It cannot tell which, so it *yields*: it takes over only for a waiting write, and 20 s later than a new standby would.
-One that was restored by hand from an earlier point gives up instead, because its claim would discard newer writes.
+    the archive                                  the standby
+    has a live owner, or does not respond        waits
+    is free, and has nothing newer               claims it, and continues in place
+    is free, and has newer data                  is restarted with that, or refuses writes if it cannot be
+    is free, but refuses the claim repeatedly    continues without one: a full archive must not prevent a start
+
+After five minutes, a standby is either a new container whose predecessor drains slowly, or a worker that someone has
+forgotten. It cannot tell which, so it *yields*: it takes over only for a waiting write, and 20 s later than a new
+standby would. When production is deployed again, its new container therefore claims the archive before the forgotten
+worker does.
+A standby that was restored by hand from an earlier point gives up instead, because its claim would discard newer
+writes.
 """
 
 from __future__ import annotations
@@ -27,7 +33,7 @@ from trimaran_backup.errors import ArchiveError
 from trimaran_backup.latest import LatestFolder
 from trimaran_backup.launcher import Launcher
 from trimaran_backup.ownership import Ownership, Verdict
-from trimaran_backup.tenure import State
+from trimaran_backup.tenure import TenureState
 
 T = TypeVar("T")
 
@@ -99,6 +105,7 @@ class Standby:
         return self._gate.waiting_writes != self._waiting_writes
 
     async def _has_ended(self) -> bool:
+        """Try once to take over, and open or pause the gate accordingly. Returns whether the standby has ended."""
         ownership = self._ownership
         contend = partial(ownership.contend, trio.current_time(), has_waiting_write=self._has_waiting_write)
         self._verdict, self._waiting_writes = Verdict.WAITING, self._gate.waiting_writes
@@ -109,7 +116,9 @@ class Standby:
                 await self._catch_up()
             elif self._failed_claims == _CLAIMS_MAX:
                 await _in_thread(
-                    partial(ownership.update, is_essential=True, state=State.UNCLAIMED, silent="", is_yielding=False)
+                    partial(
+                        ownership.update, is_essential=True, state=TenureState.UNCLAIMED, silent="", is_yielding=False
+                    )
                 )
                 self._log.warning(
                     "backup_not_claimed", error=ownership.problem, next_step="make the destination writable"
@@ -137,11 +146,12 @@ class Standby:
             )
 
     async def _catch_up(self) -> None:
+        """Restart the node with the owner's last writes, or give up if that is not possible."""
         ownership, launcher, latest = self._ownership, self._launcher, self._ownership.newer
         assert latest is not None
         source = ownership.tenure.source
         is_continued = source is None or latest.contains(source.folder_id, source.revision)
-        if launcher.restart is None or ownership.tenure.state is not State.STANDBY or not is_continued:
+        if launcher.restart is None or ownership.tenure.state is not TenureState.STANDBY or not is_continued:
             await self._give_up(
                 f"{latest.folder} has {'newer' if is_continued else 'other'} data than this store has restored"
             )

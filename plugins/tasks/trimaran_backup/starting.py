@@ -1,7 +1,14 @@
-"""Before a member with a backup starts: restores the backup if its directory is empty or behind, or warns that there is one.
+"""Restores a member's backup before the member starts, if its data directory is empty or is behind the backup.
 
-Invariant: with the option `restore`, a member starts empty only if a listing has shown that no write is archived, and
-accepts writes only once it has claimed the archive, or has been its owner.
+That needs the option `restore` (`backup_restore`). Without it, a lone member that starts empty only warns that there is
+a backup.
+
+Invariants, with that option:
+- A member starts empty only if a listing has shown that no write is archived. If S3 is unreachable when a new container
+  starts, the start fails, because an empty store could later supersede the real data.
+- A member accepts writes only once it has claimed the archive, or if it has been its owner. During a rolling
+  deployment, the new container therefore waits as a standby until the old one has closed. standby.py describes the one
+  exception, an archive that is free but cannot be written to.
 """
 
 from __future__ import annotations
@@ -36,7 +43,7 @@ from trimaran_backup.ownership import DISPLACED, Ownership
 from trimaran_backup.recovery import RestoredPoint, restore_archive
 from trimaran_backup.staging import staged
 from trimaran_backup.standby import Standby, standby_reason
-from trimaran_backup.tenure import Source, State, Tenure, read_tenure, write_tenure
+from trimaran_backup.tenure import RestoredFrom, Tenure, TenureState, read_tenure, write_tenure
 from trimaran_backup.urls import open_destination
 from trimaran_encrypted import Keyring
 from trimaran_support.swapping import beside
@@ -50,17 +57,22 @@ _LONG_LISTING_S: Final = 60.0
 _FIRST_LOOK_S: Final = 15.0
 
 
-class Directory(NamedTuple):
+class DirectoryFacts(NamedTuple):
     """What the caller knows about the data directory. A store `is_unrelated` if it began empty, and never had a backup."""
 
     is_unrelated: bool = False
     is_clustered: bool = False
 
 
-class Start:
-    """One start of a member. Call `prepare`, open a node with its result, and use the node inside `serving`."""
+class BackupStart:
+    """The backup's part in one start of a member.
 
-    def __init__(self, config: NodeConfig, plugins: Plugins, log: Logger, launcher: Launcher, facts: Directory) -> None:
+    Call `prepare`, open a node with the configuration that it returns, and use the node inside `serving`.
+    """
+
+    def __init__(
+        self, config: NodeConfig, plugins: Plugins, log: Logger, launcher: Launcher, facts: DirectoryFacts
+    ) -> None:
         self._config, self._plugins, self._log, self._launcher, self._facts = config, plugins, log, launcher, facts
         self._options: BackupOptions = make_options(trimaran_tasks(), config.plugin_options.get("tasks.backup", {}))
         store = config.plugin_options.get("wrapper.encrypted", {})
@@ -98,7 +110,7 @@ class Start:
             config = without_restore(config)
         self._ownership = self._own(read_tenure(config.data_dir))
         self._ownership.is_frozen = (
-            config.write_gate is not None and self._ownership.tenure.state is not State.DISPLACED
+            config.write_gate is not None and self._ownership.tenure.state is not TenureState.DISPLACED
         )
         if self._gate is not None:
             if not self._is_new and await self._is_behind():
@@ -116,7 +128,7 @@ class Start:
             return
         source = self._ownership.tenure.source
         is_unchanged = node.status().revision == (source.revision if source else 1)
-        self._ownership.update(state=State.STANDBY if is_unchanged else State.CANDIDATE)
+        self._ownership.update(state=TenureState.STANDBY if is_unchanged else TenureState.CANDIDATE)
         standby, failure = Standby(self._ownership, self._launcher, self._restore_for_swap, self._log), None
         async with trio.open_nursery() as nursery:
             nursery.start_soon(standby.run)
@@ -140,13 +152,17 @@ class Start:
 
     def _close_gate(self, gate: WriteGate) -> None:
         ownership, tenure = self._ownership, self._ownership.tenure
-        if tenure.state is State.DISPLACED:
+        if tenure.state is TenureState.DISPLACED:
             gate.refuse(reason := DISPLACED.format(self._destination))
             self._log.error("backup_displaced", reason=reason)
         elif tenure.has_given_up:
             ownership.is_frozen = True
             gate.refuse("this standby has given up. Stop all processes that have it open, and start again")
-        elif tenure.state is State.STANDBY or self._is_new or (tenure.state is State.CANDIDATE and tenure.source):
+        elif (
+            tenure.state is TenureState.STANDBY
+            or self._is_new
+            or (tenure.state is TenureState.CANDIDATE and tenure.source)
+        ):
             ownership.is_frozen = True
             gate.pause(standby_reason(self._destination))
 
@@ -155,19 +171,23 @@ class Start:
     async def _is_behind(self) -> bool:
         """Whether its data must be replaced. While earlier clients remain, a store that has served is displaced instead."""
         ownership, tenure, has_clients = self._ownership, self._ownership.tenure, self._config.has_earlier_clients
-        is_standby = tenure.state is State.STANDBY
-        if has_clients and self._launcher.swaps and (is_standby or (tenure.state is State.CANDIDATE and tenure.source)):
+        is_standby = tenure.state is TenureState.STANDBY
+        if (
+            has_clients
+            and self._launcher.swaps
+            and (is_standby or (tenure.state is TenureState.CANDIDATE and tenure.source))
+        ):
             return False  # it starts as a standby, which checks the archive itself
         if tenure.has_given_up or tenure.is_yielding:
             ownership.update(has_given_up=False, is_yielding=False)
-        is_behind = tenure.state is State.DISPLACED
+        is_behind = tenure.state is TenureState.DISPLACED
         # A standby may have stopped because of newer data. If a long listing were cut short, it would stop again.
         expects_newer = (tenure.has_given_up or tenure.silent) and not self._launcher.swaps
         limit_s = _LONG_LISTING_S if expects_newer else _LISTING_S
         with trio.move_on_after(limit_s), suppress(ArchiveError):  # the task or the standby looks again
             is_behind = is_behind or await trio.to_thread.run_sync(self._compare, abandon_on_cancel=True)
         if is_behind and has_clients and not is_standby:
-            ownership.update(state=State.DISPLACED)
+            ownership.update(state=TenureState.DISPLACED)
             return False
         return is_behind
 
@@ -201,13 +221,15 @@ class Start:
         tenure, problems = ownership.tenure, list[str]()
         name = (
             "standby"
-            if tenure.state is State.STANDBY
+            if tenure.state is TenureState.STANDBY
             else f"{time.strftime('%Y%m%dT%H%M%SZ', time.gmtime())}-{tenure.folder_id}"
         )
         try:
             with open_data_dir(data_dir, tighten=False):
                 if (latest := latest_folder(self._destination, ownership.look(), problems.append)) is None:
-                    return ownership.update(state=State.CANDIDATE, source=None, claim=0)  # the archive has been removed
+                    return ownership.update(
+                        state=TenureState.CANDIDATE, source=None, claim=0
+                    )  # the archive has been removed
                 with beside(data_dir, name) as (made, wal_dir):
                     new = replace(self._config, data_dir=made, wal_dir=wal_dir)
                     found = _restore_folder(
@@ -224,7 +246,7 @@ class Start:
         """Restore beside the running store. The cluster keeps its ID, so that the watches of its clients continue."""
         identity = read_identity(self._config.data_dir) if self._ownership.tenure.source else None
         tenure = _new_tenure(
-            state=State.STANDBY, silent=self._ownership.pulse, is_yielding=self._ownership.tenure.is_yielding
+            state=TenureState.STANDBY, silent=self._ownership.pulse, is_yielding=self._ownership.tenure.is_yielding
         )
         try:
             with beside(self._config.data_dir, "") as (made, wal_dir):
@@ -297,7 +319,7 @@ def restore_if_needed(
         raise StorageError(f"cannot restore the backup into {config.data_dir}: {error}") from error
 
 
-def _new_tenure(state: State = State.CANDIDATE, silent: str = "", *, is_yielding: bool = False) -> Tenure:
+def _new_tenure(state: TenureState = TenureState.CANDIDATE, silent: str = "", *, is_yielding: bool = False) -> Tenure:
     return Tenure(secrets.token_hex(4), state, silent=silent, is_yielding=is_yielding)
 
 
@@ -317,6 +339,6 @@ def _restore_folder(
     )
     revision = found.restored.revision
     note = latest.restore_note(found.restored.cluster_id, revision)
-    source = Source(latest.folder_id, latest.tip.index, revision, note=note)
+    source = RestoredFrom(latest.folder_id, latest.tip.index, revision, note=note)
     write_tenure(config.data_dir, tenure._replace(source=source))
     return found

@@ -1,4 +1,9 @@
-"""The file `trimaran.archive`: what a data directory knows about its place in an archive. Older releases ignore it."""
+"""Records in a data directory its store's place in the backup: its folder, its claim, and its restored point.
+
+This record is called the store's *tenure*, and is kept in the file `trimaran.archive`. It lets the next start continue
+where the last one ended. If the host of a standby is killed, for example, the next host reads here that it must not
+accept writes yet. Older releases ignore the file.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +20,9 @@ _FOLDER_KEY: Final = "timeline_id"
 _NEW_IN_0_8: Final = {"is_yielding": False, "has_heard_owner": False, "first_pulse": ""}
 
 
-class State(StrEnum):
+class TenureState(StrEnum):
+    """Whether a store owns its archive, has yet to claim it, or has lost it to another store."""
+
     CANDIDATE = "candidate"  # it has not claimed the archive, and may have writes of its own
     STANDBY = "standby"  # it has exactly the restored revisions
     UNCLAIMED = "unclaimed"  # it accepts writes, because the archive was free, but has refused its claim
@@ -23,8 +30,8 @@ class State(StrEnum):
     DISPLACED = "displaced"  # another store is in charge, so this data is replaced once its clients have left
 
 
-class Source(NamedTuple):
-    """The restored point. It `is_rewind` if a person has chosen it over a newer one.
+class RestoredFrom(NamedTuple):
+    """The point that a store was restored from. It `is_rewind` if a person has chosen it over a newer one.
 
     `note` is the name of an automatic restore's record (origins.py), which is written when the store begins its folder.
     """
@@ -53,8 +60,8 @@ class Tenure(NamedTuple):
     """
 
     folder_id: str
-    state: State = State.CANDIDATE
-    source: Source | None = None
+    state: TenureState = TenureState.CANDIDATE
+    source: RestoredFrom | None = None
     claim: int = 0
     is_closed: bool = False
     silent: str = ""
@@ -69,8 +76,10 @@ def read_tenure(data_dir: Path) -> Tenure | None:
     try:
         found = {**_NEW_IN_0_8, **json.loads((data_dir / FILE).read_bytes())}
         found["folder_id"] = found[_FOLDER_KEY]
-        source = found["source"] and Source(*found["source"])
-        return Tenure(*(found[name] for name in Tenure._fields))._replace(state=State(found["state"]), source=source)
+        source = found["source"] and RestoredFrom(*found["source"])
+        return Tenure(*(found[name] for name in Tenure._fields))._replace(
+            state=TenureState(found["state"]), source=source
+        )
     except (FileNotFoundError, NotADirectoryError):
         return None
     except (OSError, ValueError, KeyError, TypeError) as error:

@@ -1,6 +1,8 @@
-"""A store that any number of processes open by its directory. docs/design.md, "A shared store", has the reasons.
+"""Lets any number of processes open one store by its directory.
 
 One process, the *host*, runs the node: a background process, or `trimaran serve`. All others are clients on a Unix socket.
+docs/design.md#opening-a-shared-store follows a call through these modules, and docs/decisions.md#a-shared-store has the
+reasons for the design.
 
 earlier_releases.py  what differs in releases 0.5 and 0.6
 terms.py             a process's release and settings, and how they compare with the host's

@@ -1,6 +1,11 @@
-"""A program's part in a shared store: there is a host whenever its client dials, and its pending terms take effect.
+"""Keeps a program attached to a shared store: finds or starts a host whenever the program's client needs to connect.
 
-Invariant: a program that has had a store never creates an empty one in its place.
+That happens when the store is opened (`Attachment.join`), and again after a host has died (`Attachment.before_dial`).
+If the program's release or settings differ from the host's, `Attachment.apply_pending` replaces the host when that is
+due.
+
+Invariant: a program that has had a store never creates an empty one in its place. If someone deletes the data directory
+while the store is open, the program's calls fail. Starting a host on a new directory would hide that the data is gone.
 """
 
 from __future__ import annotations
@@ -24,7 +29,7 @@ from trimaran_client.remote.visits import Visits
 from trimaran_client.system import SYSTEM
 from trimaran_client.tasks import Tasks
 from trimaran_host.shared import decision
-from trimaran_host.shared.decision import Process, Role, Step, Store
+from trimaran_host.shared.decision import OwnState, Role, Step, StoreState
 from trimaran_host.shared.differences import conflict, log_standing
 from trimaran_host.shared.launch import launch, leave
 from trimaran_host.shared.notices import NoticeReader
@@ -142,7 +147,7 @@ class Attachment(Participant):
         while (step := await self.next_step(Role.PROGRAM)) is not Step.DIAL:
             if step is Step.REFUSE:
                 return self.me.error or run.obstacle(self.facts.store)
-            if self.facts.store is Store.SERVED:
+            if self.facts.store is StoreState.SERVED:
                 with anyio.move_on_after(decision.ADDING_S - self.me.waited_s):
                     await self._replace_host()
                 continue
@@ -162,14 +167,14 @@ class Attachment(Participant):
         except (OSError, StartupError) as error:
             LOG.error("the pending change to %s cannot take effect: %s", self.run.data_dir, error)
         finally:  # pause only now, because a pausing program dials the old host, which may lack its protections
-            if not (self.facts.store is Store.SERVED and self.facts.terms == self.terms):
+            if not (self.facts.store is StoreState.SERVED and self.facts.terms == self.terms):
                 self._successor_at = SYSTEM.monotonic() + self._backoff.next_s()
 
     def _failed(self, error: str) -> None:
         if self._restarts.failed(error, SYSTEM.monotonic()):
             LOG.error("the store has no host: %s", error)
 
-    def with_own_state(self, me: Process) -> Process:
+    def with_own_state(self, me: OwnState) -> OwnState:
         if me.role is Role.LEAVING_PROGRAM:
             return me
         if error := self._check_store(me) or self._check_terms():
@@ -177,7 +182,7 @@ class Attachment(Participant):
         facts, restarts, now = self.facts, self._restarts, SYSTEM.monotonic()
         if not me.has_entry:
             return me
-        if facts.store is Store.SERVED:
+        if facts.store is StoreState.SERVED:
             self._was_served = True
             restarts.served(now)
             if facts.terms == self.terms:
@@ -192,7 +197,7 @@ class Attachment(Participant):
         error = StartupError(restarts.error) if is_pausing and restarts.error else None
         return me._replace(is_pausing=is_pausing, error=error)
 
-    def _check_store(self, me: Process) -> StartupError | None:
+    def _check_store(self, me: OwnState) -> StartupError | None:
         """Return an error if the store was deleted, moved or replaced; else prepare the run directory for joining."""
         path, has_data = self.run.data_dir, self.facts.has_data
         is_same = self._directory is None or (path.exists() and os.path.samestat(path.stat(), self._directory))
@@ -208,7 +213,7 @@ class Attachment(Participant):
 
     def _check_terms(self) -> StartupError | None:
         facts, running = self.facts, self.facts.terms
-        if facts.store not in (Store.SERVED, Store.STARTING, Store.VACANT):
+        if facts.store not in (StoreState.SERVED, StoreState.STARTING, StoreState.VACANT):
             return None
         if running is None:
             return None if self.last_seen else self.run.unknown_terms()
@@ -216,7 +221,7 @@ class Attachment(Participant):
         if running != self._accepted and (error := conflict(self.plan, running, facts, is_opening=is_opening)):
             return error
         # Only a host that serves has said which of its protections are waived.
-        if facts.store is Store.SERVED and (running, standing) != (self._accepted, self._standing):
+        if facts.store is StoreState.SERVED and (running, standing) != (self._accepted, self._standing):
             log_standing(self.plan, running, facts, is_opening=is_opening)
             self._accepted, self._standing = running, standing
         return None

@@ -1,10 +1,18 @@
-"""What each process of a shared store does next. Pure: participant.py observes the facts, and carries out the step.
+"""Decides what each process of a shared store does next: join, connect, wait, start a host, take over, exit or refuse.
 
-A host that changes the terms (terms.py) of an open store is a *successor*.
+Pure: participant.py observes the facts, calls `decide`, and carries out the step.
 
-Invariants: there is at most one host. No program joins a background host that has no other client, because that is either
-exiting or a command's. Terms that were changed are *superseded*, and return only once the newer ones are unused, so hosts
-never alternate. tests/plugins/client/host/shared/test_interleavings.py checks these.
+A process's *terms* are its release and its settings (terms.py), and the host's terms are *in force*. A *successor* is a
+new host that replaces the running one in order to change the terms. For example, a reload starts workers with a larger
+quota. They use the old host at first, and start a successor when the last old worker has left. The old terms are then
+*superseded*.
+
+Invariants, which tests/plugins/client/host/shared/test_interleavings.py checks:
+- There is at most one host.
+- No program joins a background host that has no other client. Such a host is either exiting, or was started for a
+  command such as `trimaran get` and lacks the program's settings. The program waits for it to exit, and starts another.
+- Superseded terms return only once the newer ones are unused. Otherwise an old and a new worker could keep replacing
+  each other's host.
 """
 
 from __future__ import annotations
@@ -23,7 +31,9 @@ ADDING_S = 5.0
 SUPERSEDED_S = 60.0
 
 
-class Store(Enum):
+class StoreState(Enum):
+    """Whether a shared store has a host and clients at the moment. `Facts.store` derives it."""
+
     CLOSED = auto()  # no host, and no client
     VACANT = auto()  # clients without a host
     TAKEN = auto()  # no host, but the data is locked: by a node that does not share it, or by a replaced host
@@ -35,6 +45,8 @@ class Store(Enum):
 
 
 class Role(Enum):
+    """What a process is to the store, and what it is trying to do."""
+
     PROGRAM = auto()  # it needs a connection
     CONNECTED_PROGRAM = auto()
     LEAVING_PROGRAM = auto()  # it has closed the store
@@ -47,6 +59,8 @@ class Role(Enum):
 
 
 class Step(Enum):
+    """What a process should do next."""
+
     JOIN = auto()
     DIAL = auto()
     WAIT = auto()
@@ -90,17 +104,17 @@ class Facts(NamedTuple):
         return Standing.PENDING if standing is Standing.ADDING and NO_DIGEST in self.clients else standing
 
     @property
-    def store(self) -> Store:
+    def store(self) -> StoreState:
         if self.has_host and not (self.clients or self.has_server):
-            return Store.FOR_COMMANDS if self.is_for_commands else Store.STOPPING
+            return StoreState.FOR_COMMANDS if self.is_for_commands else StoreState.STOPPING
         if self.has_host:
-            return Store.SERVED if self.is_served else Store.STARTING
+            return StoreState.SERVED if self.is_served else StoreState.STARTING
         if self.has_server:
-            return Store.SERVER_DOWN
-        return Store.TAKEN if self.is_taken else Store.VACANT if self.clients else Store.CLOSED
+            return StoreState.SERVER_DOWN
+        return StoreState.TAKEN if self.is_taken else StoreState.VACANT if self.clients else StoreState.CLOSED
 
 
-class Process(NamedTuple):
+class OwnState(NamedTuple):
     """What a process knows about itself."""
 
     role: Role
@@ -116,16 +130,21 @@ class Process(NamedTuple):
     error: Exception | None = None
 
 
-def decide(facts: Facts, me: Process) -> Step:
+def decide(facts: Facts, me: OwnState) -> Step:
+    """Return the next step for the process `me`, given what the run directory shows."""
     store = facts.store
     match me.role:
         case Role.PROGRAM:
             return _program(facts, me)
         case Role.CONNECTED_PROGRAM:
-            is_ready = store is Store.SERVED and me.has_entry and not (me.error or me.is_pausing or facts.has_next)
+            is_ready = store is StoreState.SERVED and me.has_entry and not (me.error or me.is_pausing or facts.has_next)
             return Step.SUCCEED if is_ready and _is_due(facts, me) else Step.WAIT
         case Role.LEAVING_PROGRAM:  # the last one waits, so that the directory is free afterwards
-            return Step.WAIT if store is Store.STOPPING or (store is Store.CLOSED and facts.has_next) else Step.EXIT
+            return (
+                Step.WAIT
+                if store is StoreState.STOPPING or (store is StoreState.CLOSED and facts.has_next)
+                else Step.EXIT
+            )
         case Role.COMMAND:
             return _command(facts, me)
         case Role.LEAVING_COMMAND:
@@ -142,26 +161,27 @@ def decide(facts: Facts, me: Process) -> Step:
             return _successor(facts, me)
 
 
-def _is_due(facts: Facts, me: Process) -> bool:
+def _is_due(facts: Facts, me: OwnState) -> bool:
     """Whether its terms should replace those of the host that is serving."""
     standing = facts.standing(me.terms)
     is_unused = not facts.is_in_use and (not me.was_in_force or me.waited_s > SUPERSEDED_S)
     return standing is Standing.ADDING or (standing is Standing.PENDING and is_unused)
 
 
-def _program(facts: Facts, me: Process) -> Step:
+def _program(facts: Facts, me: OwnState) -> Step:
+    """Decide the next step of a program that needs a connection: when it opens the store, or has lost its host."""
     store = facts.store
     if me.error:
         return Step.REFUSE
     if not me.has_entry or facts.terms is None:
-        return Step.WAIT if store in (Store.STOPPING, Store.FOR_COMMANDS) else Step.JOIN
-    if store in (Store.SERVER_DOWN, Store.TAKEN):
+        return Step.WAIT if store in (StoreState.STOPPING, StoreState.FOR_COMMANDS) else Step.JOIN
+    if store in (StoreState.SERVER_DOWN, StoreState.TAKEN):
         return Step.REFUSE
     standing, succeed = facts.standing(me.terms), Step.WAIT if facts.has_next else Step.SUCCEED
-    if store is Store.SERVED:
+    if store is StoreState.SERVED:
         is_unprotected = standing is Standing.ADDING and me.waited_s < ADDING_S and not me.is_pausing
         return succeed if is_unprotected else Step.DIAL
-    if store is not Store.VACANT or me.is_pausing:
+    if store is not StoreState.VACANT or me.is_pausing:
         return Step.WAIT
     if standing is Standing.IN_FORCE:
         return Step.LAUNCH
@@ -172,7 +192,7 @@ def _program(facts: Facts, me: Process) -> Step:
     return succeed if standing is Standing.ADDING or is_overdue or not facts.is_in_use else Step.WAIT
 
 
-def _command(facts: Facts, me: Process) -> Step:
+def _command(facts: Facts, me: OwnState) -> Step:
     if facts.has_server:
         return Step.DIAL if facts.has_host else Step.REFUSE
     if not (facts.has_data or facts.has_host or facts.clients):
@@ -181,19 +201,19 @@ def _command(facts: Facts, me: Process) -> Step:
         return Step.JOIN
     if facts.is_served:
         return Step.DIAL
-    if me.error or facts.store is Store.TAKEN:
+    if me.error or facts.store is StoreState.TAKEN:
         return Step.REFUSE
-    return Step.LAUNCH if facts.store is Store.CLOSED and not facts.has_next else Step.WAIT
+    return Step.LAUNCH if facts.store is StoreState.CLOSED and not facts.has_next else Step.WAIT
 
 
-def _successor(facts: Facts, me: Process) -> Step:
+def _successor(facts: Facts, me: OwnState) -> Step:
     """Decide a successor's next step. It never replaces a starting host, which may still await its predecessor."""
     store = facts.store
-    if me.terms.digest not in facts.clients or facts.terms is None or facts.has_server or store is Store.TAKEN:
+    if me.terms.digest not in facts.clients or facts.terms is None or facts.has_server or store is StoreState.TAKEN:
         return Step.EXIT
-    if me.is_pausing or store is Store.STARTING:
+    if me.is_pausing or store is StoreState.STARTING:
         return Step.WAIT
-    return Step.SUCCEED if store is Store.VACANT or _is_due(facts, me) else Step.EXIT
+    return Step.SUCCEED if store is StoreState.VACANT or _is_due(facts, me) else Step.EXIT
 
 
 def terms_on_joining(facts: Facts, own: Terms, last_seen: Terms | None) -> Terms | None:

@@ -1,4 +1,9 @@
-"""Tells a program how its terms differ from those in force: it warns about a pending change, and refuses an unsafe one."""
+"""Tells a program how its release and settings (terms.py) differ from the host's, with a warning or an error.
+
+Most differences can wait: a program that asks for another quota gets a warning, and uses the running host meanwhile.
+Differences in storage, encryption or access control cannot. A program that asks for encryption must not write to an
+unencrypted store even for a moment, so it gets StoreConflictError.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +15,7 @@ from contextlib import suppress
 from typing import Final, NamedTuple
 
 from trimaran_client.log_relay import LOG
-from trimaran_host.shared.decision import Facts, Store
+from trimaran_host.shared.decision import Facts, StoreState
 from trimaran_host.shared.plan import Plan
 from trimaran_host.shared.terms import (
     LOG_SETTINGS,
@@ -77,7 +82,7 @@ def _are_copies(*paths: str) -> bool:
 def conflict(plan: Plan, running: Terms, facts: Facts, *, is_opening: bool) -> StoreConflictError | None:
     """The error if the program must not use the store."""
     own, path, waived = plan.terms, plan.data_dir, facts.waived
-    if facts.store is not Store.SERVED and BACKUP_KEY not in running.protections():
+    if facts.store is not StoreState.SERVED and BACKUP_KEY not in running.protections():
         waived |= {(running.digest, BACKUP)}  # the host has yet to say whether it uploads without a key
     if unsafe := [str(each) for each in differences(own, running, plan.named, waived) if each.is_unsafe]:
         return StoreConflictError(

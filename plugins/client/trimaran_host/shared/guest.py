@@ -24,7 +24,7 @@ from trimaran_client.remote.connecting import RemoteClient, connect
 from trimaran_client.remote.endpoint import ServerEndpoint
 from trimaran_client.remote.failures import DialFailed
 from trimaran_client.system import SYSTEM
-from trimaran_host.shared.decision import Process, Role, Step, Store
+from trimaran_host.shared.decision import OwnState, Role, Step, StoreState
 from trimaran_host.shared.launch import launch, leave
 from trimaran_host.shared.participant import Participant
 from trimaran_host.shared.plan import Plan
@@ -86,7 +86,7 @@ def _warn_if_not_backed_up(data_dir: Path) -> None:
 class _Command(Participant):
     _failure, _retry_at = "", -inf
 
-    def with_own_state(self, me: Process) -> Process:
+    def with_own_state(self, me: OwnState) -> OwnState:
         return me._replace(error=StartupError(self._failure) if SYSTEM.monotonic() < self._retry_at else None)
 
     async def find_host(self) -> None:
@@ -98,7 +98,9 @@ class _Command(Participant):
             if step is Step.DIAL:
                 return
             if step is Step.REFUSE:
-                raise (self.facts.store is not Store.SERVER_DOWN and self.me.error) or run.obstacle(self.facts.store)
+                raise (self.facts.store is not StoreState.SERVER_DOWN and self.me.error) or run.obstacle(
+                    self.facts.store
+                )
             try:
                 if step is Step.WAIT:
                     raise StartupError(f"its host is not ready after {_WAIT_S:g} s: see {run.log}")

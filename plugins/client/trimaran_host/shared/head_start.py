@@ -1,7 +1,12 @@
-"""Starts the host of a closed store before the client's modules are imported, so that both processes load at once.
+"""Shortens a program's first `open_store_blocking`, by starting the host before the client's modules are imported.
 
-To the store, this is one more client, which launches a host and leaves once the real one has joined. It never waits for
-the host and reports no errors: the real client meets the same obstacle. It must import neither trio nor protobuf.
+The program and the host then load their modules concurrently. To the store, the head start is one more client: it
+joins, launches a host, and leaves once the real client has joined. It has to join, because a host without clients
+exits.
+
+It never waits for the host to be ready, and it reports no errors. If the directory is not writable, for example, the
+real client runs into the same problem a moment later and raises the error.
+This module must import neither trio nor protobuf, since their import time is what it is meant to overlap.
 """
 
 from __future__ import annotations
@@ -14,7 +19,7 @@ from pathlib import Path
 
 from trimaran.failures import StartupError
 from trimaran_client.timeouts import GRACE_S
-from trimaran_host.shared.decision import Role, Step, Store
+from trimaran_host.shared.decision import Role, Step, StoreState
 from trimaran_host.shared.launch import HOSTED, launched
 from trimaran_host.shared.participant import POLL_S, Participant
 from trimaran_host.shared.plan import Plan, is_config_file, make_plan
@@ -35,7 +40,7 @@ def head_start(location: str | os.PathLike[str] | None) -> Iterator[None]:
 
 def _start(plan: Plan, stack: ExitStack) -> None:
     participant = Participant(run := RunDirectory(plan.data_dir), plan.terms)
-    if plan.data_dir not in HOSTED and run.observe().store is Store.CLOSED:
+    if plan.data_dir not in HOSTED and run.observe().store is StoreState.CLOSED:
         stack.callback(_leave, participant)
         if participant.turn(Role.PROGRAM) is Step.JOIN and participant.turn(Role.PROGRAM) is Step.LAUNCH:
             stack.enter_context(launched(plan, run, participant.take_lock()))

@@ -1,8 +1,11 @@
-"""Starts a background host (trimaran_host/background.py), and waits for its exit.
+"""Starts the background process that hosts a shared store (trimaran_host/background.py), and waits for its exit.
 
-It is a new interpreter, so it inherits no thread or library state. It forks once and has its own session, so it is not
-the program's child: a server does not mistake it for a worker, and Ctrl-C does not reach it. It gets the locked
-`host.lock`, and a socket as standard input, on which it reads a request and writes a report in JSON.
+The host is a new interpreter, so it inherits no thread or library state. It forks once and has its own session, so it
+is not the program's child: a server such as gunicorn does not mistake it for a worker, and Ctrl-C does not reach it.
+
+The host inherits `host.lock` already locked. So when eight workers open a store concurrently, the other seven see that
+a host is starting, even before its interpreter has loaded. Its standard input is a socket, on which it reads a pickled
+request, and later reports in JSON that it is ready or why it has failed.
 """
 
 from __future__ import annotations

@@ -1,6 +1,10 @@
-"""The loop of every program, command and host: it observes the run directory, decides (decision.py), and acts.
+"""Carries out the steps by which programs, commands and hosts share a store.
 
-A step that changes who uses or hosts the store is decided again under `join.lock`, and carried out before that is released.
+They all run the same loop: observe the run directory, decide (decision.py), and act.
+
+A step that changes who uses or hosts the store is decided again under `join.lock`, and carried out before that lock is
+released. For example, a host may find that it has no clients just as a program joins. Without the second decision, the
+host would exit although the program has begun to rely on it.
 """
 
 from __future__ import annotations
@@ -13,7 +17,7 @@ import anyio
 
 from trimaran_client.file_locks import LockFile
 from trimaran_client.system import SYSTEM
-from trimaran_host.shared.decision import HOSTS, Facts, Process, Role, Step, Store, decide, terms_on_joining
+from trimaran_host.shared.decision import HOSTS, Facts, OwnState, Role, Step, StoreState, decide, terms_on_joining
 from trimaran_host.shared.run_directory import ClientFile, RunDirectory
 from trimaran_host.shared.terms import Terms
 
@@ -39,7 +43,7 @@ class Participant:
         self.is_member: Callable[[], bool] = lambda: False
         self.member_lock: LockFile | None = None
         #: What the last step was decided from.
-        self.facts, self.me = Facts(), Process(Role.PROGRAM, terms, has_entry=False)
+        self.facts, self.me = Facts(), OwnState(Role.PROGRAM, terms, has_entry=False)
         #: The terms in force when it was last a client, and whether they have ever been its own.
         self.last_seen: Terms | None = None
         self.was_in_force = False
@@ -81,7 +85,7 @@ class Participant:
         self.file.close()
         self.release()
 
-    def with_own_state(self, me: Process) -> Process:
+    def with_own_state(self, me: OwnState) -> OwnState:
         """Return `me`, to which a subclass adds its pauses and errors, from `self.facts`."""
         return me
 
@@ -94,9 +98,9 @@ class Participant:
             role = Role.HOST if role is Role.SUCCESSOR and not is_next else role
         facts = self.facts = run.observe_locks() if role in HOSTS else run.observe(is_exclusive=is_exclusive)
         self.me = self.with_own_state(
-            Process(role, self.terms, has_entry, self.was_in_force, self._waited_s(), is_pausing)
+            OwnState(role, self.terms, has_entry, self.was_in_force, self._waited_s(), is_pausing)
         )
-        if has_entry and facts.terms and not (self.me.error or facts.store is Store.SERVER_DOWN):
+        if has_entry and facts.terms and not (self.me.error or facts.store is StoreState.SERVER_DOWN):
             self.last_seen, self.was_in_force = facts.terms, self.was_in_force or facts.terms == self.terms
         return decide(facts, self.me)
 

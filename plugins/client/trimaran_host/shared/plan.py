@@ -1,7 +1,8 @@
-"""Everything that a client needs to start a host.
+"""Turns the arguments of `open_store` into a `Plan`, which holds everything that a client needs to start a host.
 
-It is fixed when the store is opened, so a later host is the same even if the program has changed its working directory
-or environment, or the configuration file was edited.
+The plan is fixed when the store is opened. Suppose that a program opens "data", changes its working directory, and has
+to replace a killed host an hour later. The new host still gets the same directory, environment and settings as the
+first, even if the configuration file has been edited since.
 """
 
 from __future__ import annotations
@@ -45,6 +46,8 @@ def _working_directory() -> str:
 
 @dataclass(frozen=True)
 class Plan:
+    """How to start a host for one store: its directory, settings and environment."""
+
     data_dir: Path
     terms: Terms
     #: The settings that were given, even with their default values.

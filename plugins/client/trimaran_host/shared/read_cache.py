@@ -1,8 +1,12 @@
-"""Answers a repeated `get` of a shared store from memory, and stays linearizable (counters.py).
+"""Answers a repeated `get` of a shared store from the client's memory, without ever returning an outdated value.
 
-A result is kept with the value that its key's counter had *before* the call. It is current while the counter is unchanged
-and the lifeline open: that host then still has the data directory, and has shown no one a later value.
-A key with a lease is not kept, because it can expire while the host is paused.
+The host keeps counters in shared memory, and changes a key's counter whenever the key changes (counters.py). A result
+is kept with the value that its key's counter had *before* the call. If another process puts the key while the response
+is on its way, the counter therefore no longer matches, and the next `get` asks the host again.
+
+A result is current while the counter is unchanged and the *lifeline*, a socket to the host, is open: that host then
+still has the data directory, and has shown no one a later value. So reads stay linearizable. A key with a lease is not
+kept, because it can expire while the host is paused.
 
 Any thread may read, and so may a signal handler: this takes no lock.
 """

@@ -1,7 +1,11 @@
-"""When a client may start the next host. Pure.
+"""Decides how long a client pauses before it replaces a host that has died.
 
-A host is serving, has ended without a word, or has failed with an error. Each client counts the hosts that have ended in a
-row, whoever has started them, so that more clients do not cause more restarts.
+Pure. The first host that dies is replaced immediately, and the pauses grow while hosts keep dying. They are longer
+after a host that has reported an error, such as a full disk, than after one that has ended without a report, as when it
+is killed.
+
+Each client counts all hosts that have ended in a row, whichever client started them. So a store with eight workers is
+not restarted eight times as often as a store with one.
 """
 
 from __future__ import annotations
@@ -17,6 +21,8 @@ _PAUSES_S: Final = (0.0, 0.5, 1.0, 2.0)
 
 
 class Restarts:
+    """One client's count of the hosts that have ended in a row. It may start the next one at `due_at`."""
+
     def __init__(self) -> None:
         #: The last host's error; "" if it has reported none.
         self.error = ""

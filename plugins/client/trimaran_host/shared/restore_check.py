@@ -1,7 +1,11 @@
 """Keeps a program with `backup_restore` out of a store that a process without it has opened empty or outdated.
 
-The program's writes would be set aside at the next start. The host cannot tell it in time, because a host without
-`backup_restore` never waits for the archive, and may have another URL or none.
+For example, a container starts on an old volume, and a script without `backup_restore` opens the store first, so
+nothing is restored. If the application then wrote to that store, the next start would restore the backup and set those
+writes aside. So the application gets StoreConflictError instead.
+
+The program has to compare the store with the archive itself. A host without `backup_restore` never waits for the
+archive, and may have another backup URL or none.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""The folder `trimaran.run` in a data directory. Only its owner and root can enter it, and it holds no data.
+"""The files through which a shared store's host and clients find each other, and see which of them are alive.
+
+They are in the *run directory*: the folder `trimaran.run` in the data directory. Only its owner and root can enter it,
+and it holds no data. Each process keeps a file locked, and the operating system releases that lock when the process dies.
 
     socket      the host listens here once its node is ready
     counters    a socket, see counters.py
@@ -19,6 +22,7 @@
 
 The folder itself is locked by clients that have reached a host (trimaran_client/remote/visits.py).
 Invariant: a client's file gets its name only after it is locked, so one that is not locked has ended for good.
+Otherwise the host could find a new client's file before it is locked, and delete it as that of a dead client.
 Methods raise OSError.
 """
 
@@ -42,7 +46,7 @@ from trimaran.hooks.storage import StorageError, StorageLockedError
 from trimaran_client.file_locks import NO_FORK, LockFile, is_locked, local_lock_option
 from trimaran_client.log_relay import LOG
 from trimaran_client.remote.endpoint import DIRECTORY_SOCKET, creation_advice, request_socket
-from trimaran_host.shared.decision import Facts, Store
+from trimaran_host.shared.decision import Facts, StoreState
 from trimaran_host.shared.earlier_releases import PROTOCOL
 from trimaran_host.shared.terms import StoreConflictError, Terms
 from trimaran_support.socket_paths import socket_address
@@ -176,14 +180,14 @@ class RunDirectory:
             return False
         return True
 
-    def obstacle(self, store: Store) -> StartupError:
+    def obstacle(self, store: StoreState) -> StartupError:
         """Why there can be no host in this state."""
-        if store is Store.TAKEN:
+        if store is StoreState.TAKEN:
             return StorageLockedError(
                 f"{self.data_dir} is in use by a node or command that does not share it: stop that, or open it with "
                 "open_store there too"
             )
-        if store is Store.SERVER_DOWN:
+        if store is StoreState.SERVER_DOWN:
             return StartupError(
                 f"`trimaran serve` has stopped on {self.data_dir}: start it again. To continue without it and its "
                 f"settings, stop all processes that have the store open, and delete {self.terms}"
@@ -278,7 +282,11 @@ def write_failure(host_lock: LockFile, error: str) -> None:
 
 
 class ClientFile:
-    """A client's own file (renewals.OwnLeases). It is not synced: a lease that it has lost still expires."""
+    """The file that a client keeps locked while it has the store open (implements renewals.OwnLeases).
+
+    It lists the leases that the host should revoke if the client dies. It is not synced: a lease that is missing from
+    it still expires by its TTL.
+    """
 
     def __init__(self) -> None:
         self._file: LockFile | None = None

@@ -1,4 +1,12 @@
-"""A process's *terms* (its release and settings), and how they compare with the terms *in force*, the host's. Pure."""
+"""Compares a process's release and settings with the host's, to tell whether and when they should take effect.
+
+Pure. A process's release and settings are called its *terms*, and those of the running host are *in force*. A
+*protection* is a backup, an admission check, a required observer or an audit log.
+
+For example, a host runs with a backup. A new worker that only adds an audit log gets a new host immediately. One that
+only changes the quota waits until the old workers have left. One that omits the backup uses the running host, and never
+replaces it, so a script with incomplete settings cannot turn the backup off.
+"""
 
 from __future__ import annotations
 
@@ -40,6 +48,8 @@ class StoreConflictError(StartupError):
 
 
 class Standing(Enum):
+    """How a process's terms relate to those in force, which determines when they take effect."""
+
     IN_FORCE = auto()
     #: They add a protection, and change none. They take effect immediately. Unless the host lacks a protection that the
     #: store has recorded, they must also keep its release and every setting that it was given.

@@ -1,4 +1,8 @@
-"""Runs a program's node from its keywords, in the program or in the host of its shared store."""
+"""Runs a node for a Python program: inside the program, or in the host of its shared store.
+
+It checks the program's keyword settings, makes their paths absolute, and adds what the directory shows about earlier
+runs. sequence.py then starts the node.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,11 @@
-"""The start sequence of `trimaran serve`, of an embedded node, and of a shared store's host.
+"""Starts a node: finds its cluster, restores or checks its backup, opens it, and records its settings in the directory.
 
-A node runs with exactly the settings that it is given. It inherits nothing from its directory's record, because a copy of
-a directory cannot be told from the original. But it warns about what it lacks, and leaves that in the record.
+`trimaran serve`, an embedded node and a shared store's host all use this sequence.
+
+A node runs with exactly the settings that it is given. It inherits nothing from its directory's record, because a copy
+of a directory cannot be told from the original: a developer's copy of production must not upload to production's
+backup. If the record names a protection that the node lacks, such as that backup, the node logs a warning and leaves it
+in the record.
 """
 
 from __future__ import annotations
@@ -37,7 +41,7 @@ from trimaran_settings.record import read_protections, selected_protections, voi
 from trimaran_support.draining import drain_all
 
 if TYPE_CHECKING:
-    from trimaran_backup.starting import Start
+    from trimaran_backup.starting import BackupStart
 
 
 @asynccontextmanager
@@ -83,13 +87,18 @@ async def _rejoining(config: NodeConfig, plugins: Plugins, log: Logger) -> Async
         yield node
 
 
-def backup_start(config: NodeConfig, plugins: Plugins, log: Logger, launcher: Launcher | None = None) -> Start | None:
+def backup_start(
+    config: NodeConfig, plugins: Plugins, log: Logger, launcher: Launcher | None = None
+) -> BackupStart | None:
     if "backup" not in config.tasks:
         return None
-    from trimaran_backup.starting import Directory, Start  # only now, because it loads the tools and the client
+    from trimaran_backup.starting import (  # only now, because it loads the tools and the client
+        BackupStart,
+        DirectoryFacts,
+    )
 
-    facts = Directory(is_unrelated_to_backup(config.data_dir), len(read_peers(config.data_dir) or ()) > 1)
-    return Start(config, plugins, log, launcher or Launcher(), facts)
+    facts = DirectoryFacts(is_unrelated_to_backup(config.data_dir), len(read_peers(config.data_dir) or ()) > 1)
+    return BackupStart(config, plugins, log, launcher or Launcher(), facts)
 
 
 def may_have_peers(config: NodeConfig, plugins: Plugins) -> bool:

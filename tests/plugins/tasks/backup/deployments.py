@@ -25,7 +25,7 @@ from trimaran_backup.names import AGES, ArchiveFile, FileKind, FolderName
 from trimaran_backup.ownership import HEARTBEAT_S, SILENCE_S, YIELD_S, Ownership, Verdict
 from trimaran_backup.run import Position
 from trimaran_backup.superseded import delete_superseded
-from trimaran_backup.tenure import Source, State, Tenure
+from trimaran_backup.tenure import RestoredFrom, Tenure, TenureState
 from trimaran_support.journal import Point
 
 #: `rollback` starts an old disk again, and `copy` duplicates one.
@@ -103,7 +103,7 @@ class Container:
             world.random.choice(world.running).tick()
 
     def _boot(self):
-        if self.disk is not None and self.disk.tenure.state is not State.DISPLACED:
+        if self.disk is not None and self.disk.tenure.state is not TenureState.DISPLACED:
             self.disk.tenure = self.disk.tenure._replace(is_yielding=False)
             self._own()
             try:
@@ -118,18 +118,23 @@ class Container:
     def _restored(self, silent=""):
         world = self.world
         latest = latest_folder(self.archive, Root(listing(self.archive)), world.warnings.append)
-        tenure, cluster_id = Tenure(world.random.randbytes(4).hex(), State.STANDBY, silent=silent), next(world.numbers)
+        tenure, cluster_id = (
+            Tenure(world.random.randbytes(4).hex(), TenureState.STANDBY, silent=silent),
+            next(world.numbers),
+        )
         if latest is None:
             return Disk(tenure, cluster_id, [])
         tip, writes = latest.tip, world.archived[latest.folder_id]
-        source = Source(latest.folder_id, tip.index, tip.revision, note=latest.restore_note(cluster_id, tip.revision))
+        source = RestoredFrom(
+            latest.folder_id, tip.index, tip.revision, note=latest.restore_note(cluster_id, tip.revision)
+        )
         return Disk(tenure._replace(source=source), cluster_id, writes[: tip.revision - 1])
 
     def _own(self):
         log = SimpleNamespace(warning=self._log, error=self._log)
         gate, disk = WriteGate(), self.disk
         self.ownership = Ownership(self.archive, disk.tenure, lambda each: setattr(disk, "tenure", each), log, gate)
-        if disk.tenure.state is State.STANDBY:
+        if disk.tenure.state is TenureState.STANDBY:
             gate.pause("standby")
 
     def _log(self, event, **values):
@@ -157,7 +162,7 @@ class Container:
         if self.ownership is None:
             self._boot()
         ownership = self.ownership
-        if self.disk.tenure.state is State.STANDBY:
+        if self.disk.tenure.state is TenureState.STANDBY:
             self._stand_by()
             return
         if self.writes and self.accepts_writes and world.random.random() < 0.3:
@@ -290,7 +295,7 @@ class World:
             self._disks.append(deepcopy(random.choice(self._disks)))
         elif event == "five minutes":
             for each in self.running:
-                each.is_late = each.ownership is not None and each.disk.tenure.state is State.STANDBY
+                each.is_late = each.ownership is not None and each.disk.tenure.state is TenureState.STANDBY
         elif event == "outage":
             self.outage_until = self.now + random.randrange(40)
         elif self.running and event in ("stop", "kill"):

@@ -216,7 +216,7 @@ def test_worker_that_cannot_reach_the_archive_joins_only_a_store_that_has_owned_
 @pytest.mark.parametrize("is_missing", [False, True], ids=["unreachable", "missing"])
 def test_worker_does_not_join_a_displaced_store_without_its_archive(tmp_path, monkeypatch, is_missing):
     run("old"), run("new")
-    tenure.write_tenure(tmp_path / "old", read_tenure(tmp_path / "old")._replace(state=tenure.State.DISPLACED))
+    tenure.write_tenure(tmp_path / "old", read_tenure(tmp_path / "old")._replace(state=tenure.TenureState.DISPLACED))
     if is_missing:
         shutil.rmtree("backup")
     else:

@@ -39,12 +39,20 @@ BUGS = {
         "exiting",
     ),
     "a program joins a host without clients": (
-        (DECISION + "_program", "store in (Store.STOPPING, Store.FOR_COMMANDS)", "store is Store.FOR_COMMANDS"),
+        (
+            DECISION + "_program",
+            "store in (StoreState.STOPPING, StoreState.FOR_COMMANDS)",
+            "store is StoreState.FOR_COMMANDS",
+        ),
         ("plain", "plain"),
         "exiting|without the terms",
     ),
     "a program joins a host for commands": (
-        (DECISION + "_program", "store in (Store.STOPPING, Store.FOR_COMMANDS)", "store is Store.STOPPING"),
+        (
+            DECISION + "_program",
+            "store in (StoreState.STOPPING, StoreState.FOR_COMMANDS)",
+            "store is StoreState.STOPPING",
+        ),
         COMMAND,
         "host for commands",
     ),
@@ -64,7 +72,7 @@ BUGS = {
         "two hosts",
     ),
     "a successor replaces a starting host": (
-        (DECISION + "_successor", "me.is_pausing or store is Store.STARTING", "me.is_pausing"),
+        (DECISION + "_successor", "me.is_pausing or store is StoreState.STARTING", "me.is_pausing"),
         ADDITION,
         "two hosts|without the terms",
     ),
