@@ -93,7 +93,8 @@ def test_a_validator_that_was_killed_is_replaced_and_none_outlives_the_plugin():
 
 
 def test_a_pathological_value_is_rejected_and_the_member_keeps_serving():
-    options = {"admission.schema": {"prefixes": {"a/": EXPONENTIAL}, "cpu_limit_s": 0.1}}
+    # Older validators allocate fast enough to reach the default memory limit first.
+    options = {"admission.schema": {"prefixes": {"a/": EXPONENTIAL}, "cpu_limit_s": 0.1, "memory_limit_bytes": 4 << 30}}
     with trimaran.open_node_blocking(storage="memory", admission=["schema"], plugin_options=options) as node:
         with pytest.raises(ApiError, match=r"the value of 'a/k' takes more than 0\.1 s to validate") as rejected:
             node.put("a/k", b"[" * 60 + b"1" + b"]" * 60)

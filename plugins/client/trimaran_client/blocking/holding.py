@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING, Any, Generic, NoReturn, Protocol, TypeVar
 import anyio
 import trio
 
-from trimaran_client.blocking.waiting import LOSSES, begin, wait_unless_lost
+from trimaran_client.blocking.waiting import LOSSES, begin, held_back_after_loss, wait_unless_lost
 from trimaran_client.closed import ClientClosed
 from trimaran_client.detached import Missed
 from trimaran_client.locks.claim import Claim, Holder
@@ -73,7 +73,7 @@ class EnteredBlock(Generic[C]):
 
     def enter(self) -> C:
         self._portal.check_may_wait()
-        begin(self._portal, self._call)
+        begin(self._portal, held_back_after_loss(self._call))
         wait_unless_lost(self._entered, self._call)
         if not self._entered.is_done:
             self._call.result()

@@ -7,9 +7,11 @@ KeyboardInterrupt, or the loss that a `cancel_on_loss` block of the thread waits
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine
 from functools import partial
 from typing import Any, TypeVar
+
+import trio
 
 from trimaran.clock import monotonic
 from trimaran_client.threads.crossing import Outcome, PortalCall, wait_any
@@ -57,10 +59,11 @@ def complete(portal: Portal[Any], call: PortalCall[T], *, despite_loss: bool = F
     """Begin the call, and wait for its result."""
     portal.check_may_wait()
     try:
-        begin(portal, call)
         if despite_loss:
+            begin(portal, call)
             wait_any((call,))
         else:
+            begin(portal, held_back_after_loss(call))
             wait_unless_lost(call)
         return call.result()
     except BaseException:
@@ -73,6 +76,24 @@ def begin(portal: Portal[Any], call: PortalCall[Any]) -> None:
     if not call.is_clean_up:
         raise_if_lost()
     portal.begin(call)
+
+
+def held_back_after_loss(call: PortalCall[T]) -> PortalCall[T]:
+    """Keep the call from starting if the client's thread knows of a loss that has not reached this thread yet.
+
+    A loss wakes its waiters before its `cancel_on_loss` blocks have ended. So a thread can see `wait_lost` return, and pass
+    the check in `begin`. The caller must abandon the call when its wait raises the loss.
+    """
+    if LOSSES.outcomes and not call.is_clean_up:
+        call.function = partial(_unless_lost, tuple(LOSSES.outcomes), call.function)
+    return call
+
+
+async def _unless_lost(losses: tuple[Outcome[Any], ...], function: Callable[[], Awaitable[T]]) -> T:
+    await trio.lowlevel.checkpoint()  # blocks that are already cancelled end meanwhile
+    if any(loss.error is not None for loss in losses):
+        await trio.sleep_forever()
+    return await function()
 
 
 def wait_unless_lost(*outcomes: Outcome[Any], timeout_s: float | None = None) -> bool:

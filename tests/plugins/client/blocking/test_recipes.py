@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -299,6 +300,25 @@ def test_cancel_on_loss_prevents_later_writes(threads_end: BlockingEnd) -> None:
             with pytest.raises(LockLost), lock.cancel_on_loss():  # noqa: PT012 - the test is about which call raises
                 client.delete_prefix(key("lock"))
                 in_thread(lock.wait_lost).result(SOON_S)
+                client.put(key("late"), b"v")
+            assert client.get(key("late")) is None
+
+
+def test_cancel_on_loss_prevents_a_write_that_begins_before_the_loss_has_reached_the_thread(threads_end):
+    client, key = threads_end.client, threads_end.key
+
+    def lose_and_stall_until_the_next_call(claim, is_lost):
+        calls = client.portal.calls
+        claim.lose("the test says so")
+        is_lost.set()
+        until(lambda: client.portal.calls > calls)
+
+    for _ in range(5):  # trio runs the tasks of one turn in a random order
+        is_lost = threading.Event()
+        with client.session() as session, session.lock(key("lock")) as lock:
+            with pytest.raises(LockLost), lock.cancel_on_loss():  # noqa: PT012 - the test is about which call raises
+                client.portal.post(partial(lose_and_stall_until_the_next_call, lock.inner._claim, is_lost))
+                assert is_lost.wait(SOON_S)
                 client.put(key("late"), b"v")
             assert client.get(key("late")) is None
 

@@ -177,8 +177,9 @@ def test_client_works_and_has_left_nothing_after_an_interruption_at_any_bytecode
     with client.session(ttl_s=TTL_S) as session, client.watch("idle") as idle:
         call_the_client()
         leases, calls = set(client.leases()), client.portal.calls
-        with scenario(client, session) as work:
-            (counting := Signals(0, None, __file__)).run(work)
+        for _ in range(2):  # the first run may import modules, which takes most of its bytecodes
+            with scenario(client, session) as work:
+                (counting := Signals(0, None, __file__)).run(work)
         for at in random.choices(range(1, counting.steps + 1), k=rounds):
             handlers = (lambda: interrupt(KeyboardInterrupt), lambda: interrupt(Alarm), call_the_client)
             with scenario(client, session) as work:

@@ -638,6 +638,7 @@ def test_store_stays_displaced_under_a_new_host_while_a_client_remains(tmp_path,
             assert run("new") == 2
         until(lambda: "displaced" in (tmp_path / "old/trimaran.archive").read_text())
         with open_store_blocking("old", **settings) as other:
+            other.maintenance.status()  # it connects in the background, and can hold no lock before that
             old.close()
             replace_host(tmp_path / "old")
             with pytest.raises(errors.ApiError, match="writes are refused"):
