@@ -117,7 +117,10 @@ pattern for the names that are left out if `backup` has a Secret or an account, 
 {{- if eq (dig "valueFrom" "fieldRef" "fieldPath" "" .) "metadata.name" }}
 - {name: {{ quote .name }}, value: {{ quote $pod }}}
 {{- else if not (and (or $root.Values.backup.envSecretName $root.Values.backup.serviceAccountName) (regexMatch $secrets .name)) }}
-- {{ toJson . }}
+{{- $variable := deepCopy . }}
+{{- /* The members' container is not in the job's pod. Without a name, the reference is to the job's own. */}}
+{{- $_ := unset (dig "valueFrom" "resourceFieldRef" dict $variable) "containerName" }}
+- {{ toJson $variable }}
 {{- end }}
 {{- end }}
 {{- if $root.Values.backup.caSecretName }}

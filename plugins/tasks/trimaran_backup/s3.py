@@ -15,7 +15,8 @@ from trimaran_support.s3_url import S3Error, S3Url
 
 #: An upload has at most 10,000 parts, each of at least 5 MiB. So a file can have 156 GiB.
 PART_BYTES = 16 * 1024 * 1024
-#: An attempt at a request fails if the server is silent for this long. boto3 makes five by default.
+#: An attempt at a request fails if the server is silent for this long. By default, boto3 makes three attempts,
+#: or five in its retry mode `legacy`, which older versions use. AWS_MAX_ATTEMPTS changes that.
 _SILENCE_S: Final = 10.0
 #: GetObject fails for these, until the object is retrieved with RestoreObject.
 _COLD_CLASSES: Final = ("GLACIER", "DEEP_ARCHIVE")

@@ -41,6 +41,16 @@ def test_job_gets_the_variables_of_the_first_member(values):
     ]
 
 
+@pytest.mark.parametrize("values", [RESTORE, BACKUP], ids=["restore", "backup"])
+def test_job_refers_to_the_resources_of_its_own_container(values):
+    limit = {"resource": "limits.memory", "divisor": "1Mi"}
+    variable = {"name": "MEMORY", "valueFrom": {"resourceFieldRef": limit | {"containerName": "trimaran"}}}
+    assert job(values | {"extraEnv": [variable]})[1]["env"][1] == {
+        "name": "MEMORY",
+        "valueFrom": {"resourceFieldRef": limit},
+    }
+
+
 def test_variables_do_not_override_the_secret_of_the_backup():
     endpoint = {"name": "AWS_ENDPOINT_URL", "value": "https://s3.example"}
     values = {"extraEnv": [{"name": "AWS_ACCESS_KEY_ID", "value": "of-a-plugin"}, endpoint, PASSWORD]}

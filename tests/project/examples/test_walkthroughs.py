@@ -98,6 +98,17 @@ def test_three_machines_are_set_up_monitored_upgraded_and_repaired(operator):
 
 @pytest.mark.long
 @pytest.mark.cluster
+def test_doctor_leaves_no_warning_in_the_logs_of_a_healthy_cluster(folder):
+    with Reader(folder) as reader:
+        reader.run("trimaran cluster init prod")
+        reader.start("trimaran cluster run prod", "...\nReady. ...\n")
+        reader.run(". prod/client/env; eventually 'trimaran doctor'")
+    logs = [path.read_text() for path in folder.glob("prod/*/member.log")]
+    assert [bool(re.search("tls_failed|peer_refused", log)) for log in logs] == [False] * 3
+
+
+@pytest.mark.long
+@pytest.mark.cluster
 def test_installing_the_members_again_keeps_the_data_of_a_cluster_made_from_a_store(operator):
     [script] = re.findall(r"```bash\n(.*?)```", (REPOSITORY / ON_MACHINES[0]).read_text(), re.DOTALL)
     (operator.folder / "install-member.sh").write_text(script)

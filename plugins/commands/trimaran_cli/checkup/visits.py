@@ -65,11 +65,10 @@ def reason_of(error: ApiError) -> str:
 
 
 class Visitor:
-    """Queries members. Make one with `visiting`. `client` has the user's credentials, and `stranger` none."""
+    """Queries members. Make one with `visiting`. `client` has the user's credentials."""
 
-    def __init__(self, settings: Settings, client: RemoteClient, stranger: RemoteClient, login_error: str) -> None:
+    def __init__(self, settings: Settings, client: RemoteClient, login_error: str) -> None:
         self.client = client
-        self._stranger = stranger
         self._settings = settings
         self._login_error = login_error
         self._context = _context(settings)
@@ -125,8 +124,11 @@ class Visitor:
     async def allows_anonymous(self, url: str, key: bytes) -> bool:
         """Whether a caller without a token or certificate can read the key. Raises ApiError if that stays unknown."""
         request = pb.RangeRequest(key=key, serializable=True, count_only=True)
+        # Opened only now, because a member that requires certificates logs a warning for each of its connections.
+        nameless = replace(self._settings.at(url), user="", password="", auth_jwt_token="", cert="", key="")
         try:
-            await call(self._stranger, "KV/Range", request, pb.RangeResponse, endpoint=url)
+            async with client_for(nameless) as stranger:
+                await call(stranger, "KV/Range", request, pb.RangeResponse, endpoint=url)
         except (errors.UserEmpty, errors.PermissionDenied):
             return False
         except (NotSent, ConnectionLost):
@@ -145,9 +147,9 @@ async def visiting(settings: Settings, client: RemoteClient) -> AsyncIterator[Vi
     """Log in if possible, and yield a Visitor. `client` is from `client_for(settings)`. Raises AuthFailed."""
     nameless = replace(settings, user="", password="", auth_jwt_token="")
     hurried = replace(nameless, command_timeout=min(settings.command_timeout, _WITHOUT_LOGIN_S))
-    async with client_for(hurried) as without_login, client_for(replace(nameless, cert="", key="")) as stranger:
+    async with client_for(hurried) as without_login:
         login_error = await _log_in(client)
-        yield Visitor(settings, without_login if login_error else client, stranger, login_error)
+        yield Visitor(settings, without_login if login_error else client, login_error)
 
 
 def client_for(settings: Settings) -> connect:
