@@ -140,9 +140,10 @@ class Client(SessionClient):
             timeout_s: how long to wait for the lock. By default, there is no limit; 0 tries once.
             label: what others see of the holder. By default, the machine's name and the process ID.
 
-        Entering raises TimeoutError after `timeout_s`, and RuntimeError if this thread or task already
-        holds the lock. It raises SessionLost or LockLost if an outage or a deletion has cost it its place
-        among the waiters.
+        Entering raises TimeoutError after `timeout_s`, and RuntimeError if this thread or task would wait
+        for itself: it holds this lock object, or there is no timeout and an enclosing `with` has the same
+        name. It raises SessionLost or LockLost if an outage or a deletion has cost it its place among the
+        waiters.
         """
         return Lock(self, name, ttl_s=ttl_s, timeout_s=timeout_s, label=label)
 
@@ -192,9 +193,10 @@ class Client(SessionClient):
         'the digest'
         >>> job.stop()
 
-        The store records the last run, so a restart neither repeats nor skips a period. The job does not
-        keep its program running: end a script with `job.wait()`. With an async store, do not `await` this
-        call.
+        The store records the last run, so a restart does not repeat a period. If no process was running for
+        several periods, they make one run. A run that fails, or whose process dies, is not repeated. The
+        job does not keep its program running: end a script with `job.wait()`. With an async store, do not
+        `await` this call.
 
         Args:
             name: identifies the job across processes and deployments. It replaces this client's earlier job
@@ -250,8 +252,8 @@ class Client(SessionClient):
         background. A job that fails, or whose process dies, is delivered again, so make jobs safe to
         repeat.
 
-        To record a result exactly once, pass it to `job.ack`. End a worker's script with the consumer's
-        `wait()`, which lets the current job finish on SIGTERM.
+        To record a result exactly once, pass its `Put` to `job.ack`. End a worker's script with the
+        consumer's `wait()`, which lets the current job finish on SIGTERM.
 
         Args:
             name: the queue owns every key under `{name}/`. Give all of its consumers the same options.

@@ -16,6 +16,9 @@ class Named:
         raise NotImplementedError
 
     def __repr__(self) -> str:
-        name = self._shown_name()
+        try:
+            name = self._shown_name()
+        except AttributeError:  # its constructor has failed, and a traceback shows it
+            name = None
         text = name.decode(errors="backslashreplace") if isinstance(name, bytes) else name
         return f"<{type(self).__name__}>" if text is None else f"<{type(self).__name__} {text!r}>"

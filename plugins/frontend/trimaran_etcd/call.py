@@ -7,7 +7,7 @@ is below, and the wire above sends the connection's output.
 
 A unary request takes one `accept`, one `on_data` and one `reply`: three appends to the connection's output, without a
 task, event or queue. Everything else takes the general path.
-Source: grpc/grpc doc/PROTOCOL-HTTP2.md; docs/design.md, "Choices".
+Source: grpc/grpc doc/PROTOCOL-HTTP2.md; docs/decisions.md, "Choices".
 """
 
 from __future__ import annotations

@@ -11,7 +11,8 @@ Put this line into the top conftest.py, or into a test module, and then name a f
 Nothing registers itself with pytest, so other test suites are not affected. The system chooses the
 ports, and logs go to `logging` as "trimaran". The server runs in a thread of the test process: it
 starts in a fraction of a second, and child processes can connect to it as to any other server.
-`trimaran_store` is on disk, and has a process of its own; the other stores are in memory.
+`trimaran_store` is on disk, and has a process of its own; a cluster is on disk too, and the other
+stores are in memory.
 """
 
 from __future__ import annotations

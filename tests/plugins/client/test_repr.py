@@ -43,9 +43,14 @@ def test_values_of_blocks_show_their_names_also_afterwards(node):
 
 def test_client_shows_its_endpoints_without_credentials(tmp_path):
     endpoint = f"unix://{tmp_path}/none"
-    with trimaran.connect_blocking(endpoint, user="ada", password="secret") as client:
+    for credentials in ({"user": "ada", "password": "secret"}, {"token": "secret"}):
+        with trimaran.connect_blocking(endpoint, **credentials) as client:
+            assert repr(client) == f"<BlockingRemoteClient {endpoint!r}>"
         assert repr(client) == f"<BlockingRemoteClient {endpoint!r}>"
-    assert "secret" not in repr(trimaran.connect(endpoint, token="secret"))
+
+
+def test_object_whose_constructor_has_failed_shows_its_class():
+    assert repr(object.__new__(recipes.BlockingWorkQueue)) == "<BlockingWorkQueue>"
 
 
 def test_node_shows_its_directory(tmp_path):

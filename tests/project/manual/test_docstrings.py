@@ -18,9 +18,10 @@ import pytest
 import trimaran
 from tests.project.manual.hover import hovers
 from tests.servers import REPOSITORY, child_environment
-from trimaran.client import BlockingClient, Client
+from trimaran.client import BlockingClient, Client, CodecView
 from trimaran.hooks import auth, storage, transport
 from trimaran.recipes import BlockingWorkQueue
+from trimaran_client.blocking.typed import BlockingCodecView
 
 DJANGO = """
 import django, doctest, sys
@@ -110,9 +111,10 @@ def test_each_method_of_a_store_and_a_work_queue_shows_blocking_code():
     assert [each for each in methods if not shows_blocking_code(inspect.getdoc(each))] == []
 
 
-def test_both_clients_have_the_same_docstrings_and_parameters():
-    for name in STORE_METHODS:
-        ours, theirs = getattr(BlockingClient, name), getattr(Client, name)
+@pytest.mark.parametrize(("blocking", "other"), [(BlockingClient, Client), (BlockingCodecView, CodecView)])
+def test_both_forms_have_the_same_docstrings_and_parameters(blocking, other):
+    for name in (name for name in dir(blocking) if not name.startswith("_") and name not in INTERNAL):
+        ours, theirs = getattr(blocking, name), getattr(other, name)
         assert inspect.getdoc(ours) == inspect.getdoc(theirs), name
         if callable(ours):
             assert inspect.signature(ours).parameters == inspect.signature(theirs).parameters, name
@@ -149,3 +151,17 @@ def test_editor_shows_blocking_code_for_a_blocking_store(tmp_path):
     (tmp_path / "program.py").write_text("\n".join(head + names))
     shown = hovers(tmp_path / "program.py", [(line, len(name) - 1) for line, name in enumerate(names, len(head))])
     assert [name for name, text in zip(names, shown, strict=True) if not shows_blocking_code(text)] == []
+
+
+@pytest.mark.long
+def test_editor_keeps_the_types_of_generic_methods(tmp_path):
+    pytest.importorskip("pyright", reason="needs pyright (the dev extra)")
+    head = ["import trimaran", "from trimaran.api.messages import *", 'store = trimaran.open_store_blocking("data")']
+    types = {
+        'store.typed(int).get("k")': "int | None",
+        'store.typed(int).live("k", default=0).value': "int",
+        'store.call("/a", StatusRequest(), StatusResponse)': "StatusResponse",
+    }
+    (tmp_path / "program.py").write_text("\n".join(head + [f"v{at} = {each}" for at, each in enumerate(types)]))
+    shown = hovers(tmp_path / "program.py", [(len(head) + at, 0) for at in range(len(types))])
+    assert [text.splitlines()[0].partition(": ")[2] for text in shown] == list(types.values())

@@ -123,7 +123,11 @@ def entering(
 def same_as(
     method: Callable[Concatenate[Any, P], object],
 ) -> Callable[[Callable[Concatenate[B, ...], T]], Callable[Concatenate[B, P], T]]:
-    """Give the decorated method the docstring of `method`, whose parameters it must have. Editors follow the ParamSpec."""
+    """Give the decorated method the docstring of `method`, whose parameters it must have.
+
+    Editors follow the ParamSpec to that docstring. Type checkers lose a type variable in it, so a generic method has
+    a copy instead.
+    """
 
     def documented(adapted: Callable[..., T]) -> Callable[..., T]:
         adapted.__doc__ = method.__doc__

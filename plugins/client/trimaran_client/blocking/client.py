@@ -140,8 +140,22 @@ class BlockingClient(Adapter[Client]):
     def _view(self, make: Callable[[Client], Client]) -> BlockingClient:
         return BlockingClient.of(self.binding.view(make, is_direct=True))
 
-    @same_as(Client.typed)
     def typed(self, codec: Codec[V] | type[V]) -> BlockingCodecView[V]:
+        """Return a view of the store that reads and writes objects instead of bytes.
+
+        >>> users = store.typed(dict)
+        >>> _ = users.put("users/ada", {"city": "London"})
+        >>> users.get("users/ada")
+        {'city': 'London'}
+
+        Args:
+            codec: the type of the values: `str`, `int`, `dict`, `list[str]` or the like, a dataclass, a
+                TypedDict or a pydantic model. Most are stored as JSON. It can also be any object with
+                `encode` and `decode`, such as `trimaran.client.JSON`.
+
+        The view's methods raise ValueError for a value that does not fit the type, or TypeError for the
+        wrong class.
+        """
         return BlockingCodecView(self, codec)
 
     # -- reads
@@ -225,14 +239,36 @@ class BlockingClient(Adapter[Client]):
 
     # -- services
 
-    @same_as(Client.call)
     def call(self, path: str, request: Message, response: type[M], *, endpoint: str | None = None) -> M:
+        """Call any unary RPC by its path, such as a services plugin's.
+
+        >>> from trimaran.api.messages import StatusRequest, StatusResponse
+        >>> store.call("/etcdserverpb.Maintenance/Status", StatusRequest(), StatusResponse).isLearner
+        False
+
+        Args:
+            path: "/PACKAGE.SERVICE/METHOD".
+            request: the protobuf message to send.
+            response: the class of the message that comes back.
+            endpoint: the member to ask. By default, any.
+
+        Unknown RPCs count as writes, and are not retried if they may have been applied. Raises an ApiError
+        with the RPC's status.
+        """
         return response.FromString(self.backend.call(path, request.SerializeToString(), endpoint=endpoint))
 
-    @same_as(Client.call_stream)
     def call_stream(
         self, path: str, request: Message, response: type[M], *, endpoint: str | None = None
     ) -> Entering[BlockingResponses[M]]:
+        """Call a server-streaming RPC, and read its responses during a block. The arguments are those of `call`.
+
+        >>> from trimaran.api.messages import SnapshotRequest, SnapshotResponse
+        >>> with store.call_stream("/etcdserverpb.Maintenance/Snapshot", SnapshotRequest(), SnapshotResponse) as responses:
+        ...     sum(len(each.blob) for each in responses) > 0
+        True
+
+        With an async store, use `async with` and `async for`.
+        """
         make = partial(self.inner.call_stream, path, request, response, endpoint=endpoint)
         return Entering(self.portal, make, BlockingResponses[M])
 

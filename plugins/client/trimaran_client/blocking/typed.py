@@ -83,20 +83,37 @@ class BlockingCodecView(Adapter[CodecView[V]]):
     def get_prefix(self, prefix: KeyLike) -> dict[bytes, V]:
         return call_in(self.portal, self.inner.get_prefix, prefix)
 
-    @same_as(CodecView.put)
     def put(self, key: KeyLike, value: V, *, lease: int = 0, ttl_s: int | timedelta | None = None) -> PutResult:
+        """Store an object. `lease` and `ttl_s` are as for the store's `put`.
+
+        >>> _ = store.typed(list[int]).put("ports", [80, 443])
+        >>> store.get("ports").value
+        b'[80,443]'
+        """
         return call_in(self.portal, self.inner.put, key, value, lease=lease, ttl_s=ttl_s)
 
-    @same_as(CodecView.put_if_missing)
     def put_if_missing(self, key: KeyLike, value: V, *, lease: int = 0, ttl_s: int | timedelta | None = None) -> bool:
+        """Store an object unless `key` exists, and return whether it was written.
+
+        >>> store.typed(str).put_if_missing("seats/1A", "ada")
+        True
+        """
         return call_in(self.portal, self.inner.put_if_missing, key, value, lease=lease, ttl_s=ttl_s)
 
     @same_as(CodecView.increment)
     def increment(self, key: KeyLike, by: int = 1, *, ttl_s: int | timedelta | None = None) -> int:
         return call_in(self.portal, self.inner.increment, key, by, ttl_s=ttl_s)
 
-    @same_as(CodecView.compare_and_set)
     def compare_and_set(self, key: KeyLike, expected: V | None, value: V) -> bool:
+        """Write `value` only if the key's value equals `expected`, and return whether it did. None stands for a missing key.
+
+        >>> states = store.typed(str)
+        >>> states.compare_and_set("order/7", None, "paid"), states.compare_and_set("order/7", "new", "cancelled")
+        (True, False)
+
+        It compares decoded values, so the formatting of the stored one does not matter. The key keeps its
+        lease.
+        """
         return call_in(self.portal, self.inner.compare_and_set, key, expected, value)
 
     @same_as(CodecView.delete)
@@ -117,6 +134,16 @@ class BlockingCodecView(Adapter[CodecView[V]]):
         make = partial(self.inner.watch_prefix, prefix, start_revision=start_revision)
         return Entering(self.portal, make, BlockingTypedWatch[V])
 
-    @same_as(CodecView.live)
     def live(self, key: KeyLike, *, default: V | None = None) -> BlockingLive[V]:
+        """Follow one key, such as your settings, so that `value` always has its latest valid value without a call.
+
+        >>> _ = store.put("workers", b"8")
+        >>> with store.typed(int).live("workers", default=4) as workers:
+        ...     workers.value
+        8
+
+        With a blocking store, the `with` block is optional. With an async one, use `async with`. A missing
+        key has the value `default`. At the start, an invalid value raises the codec's error, and a missing
+        key without a default raises KeyError. Later, these are logged, and the last valid value stays.
+        """
         return BlockingLive.of(FollowerBinding(self.binding, lambda view: view.live(key, default=default)))

@@ -53,9 +53,10 @@ class RemoteClient(Client):
         super().__init__(backend)
         self._caller = caller
         self._reopening = backend.reopening
+        self._first_endpoints = backend.endpoints
 
     def _shown_name(self) -> str:
-        return ",".join(self.endpoints)
+        return ",".join(self.endpoints or self._first_endpoints)  # a closed client has none
 
     async def aclose(self) -> None:
         """Close a client that was opened with `await`. In a forked child, close only the child's own connections."""

@@ -59,14 +59,15 @@ def open_store(
     Args:
         location: a directory, which is created if it is missing; a member's configuration file; the
             URLs of a remote cluster, separated by commas; or "profile://FOLDER", with a folder from
-            `trimaran cluster add-user`.
+            `trimaran cluster add-user`. Omit it only if you pass `data_dir` or `config_file`.
         timeout_s: the time limit for one call, 30 s by default; None for no limit.
         open_timeout_s: how long opening may take, 30 s by default; None for no limit. A cluster's
             member has none by default.
         client_options: further arguments of `connect`, such as `user` or `ca_file`.
         settings: the flags of `trimaran serve`, with underscores, such as `backup_url`, `audit_log` or
             `quota_backend_bytes`. Pass the same in every process. If others use different ones, these
-            take effect once they have left.
+            take effect once they have left, with two exceptions: adding a protection such as a backup
+            takes effect immediately, and omitting one does not remove it.
 
     Raises TimeoutError after `open_timeout_s`, or a StartupError: ConfigError for an invalid setting,
     and StoreConflictError if the store is open with settings that cannot be combined with these.

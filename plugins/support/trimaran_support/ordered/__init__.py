@@ -24,9 +24,8 @@ def ordered_storage(name: str, summary: str, database: type[Database]) -> Storag
     ... def trimaran_storage():
     ...     return ordered_storage("simple", "one table in SQLite", Database)
 
-    `name` is what `--storage` selects, and `summary` its line in `trimaran plugins`. `database` is your
-    class with the methods of `Database`: `write`, `sync`, `view` and `close`. docs/plugins/storage.md
-    has a complete one.
+    docs/plugins/storage.md has a complete `Database`, with its methods `write`, `sync`, `view` and
+    `close`.
 
     The log is not kept in the library, because a log must detect its own damage, and a library may
     silently drop everything after one wrong byte.
