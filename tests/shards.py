@@ -1,6 +1,7 @@
 """The two rules that put each test case in exactly one part: `always`, or one of the shards. Knows nothing of pytest.
 
-Always: new and cheap files, the released surface and data, and the first case of each test that docs/guarantees.md names.
+Always: new and cheap files, the released surface and data, the checks of the layering, the links and the generated reference,
+and the first case of each test that docs/guarantees.md names.
 In rotation: all other cases, in shards of equal recorded cost. That includes the kernel's short cases, which the README's
 command has already run on pure Python.
 """
@@ -22,6 +23,12 @@ _KERNEL = "tests/kernel/"
 _RELEASED = "tests/compatibility/released/"
 #: It checks that a run uses the intended build, so it is needed on both.
 _BUILD = "tests/project/test_build.py"
+#: Almost any change can break these.
+_TIDY = (
+    "tests/project/test_layering.py",
+    "tests/project/manual/test_links.py",
+    "tests/project/manual/test_reference.py",
+)
 _HEADER = """\
 # Written by `pytest --record-costs`; tests/shards.py has the rules that use it.
 # CPU seconds of the whole file, CPU seconds of its cases for docs/guarantees.md, the number of other cases, and the file.
@@ -95,4 +102,4 @@ class Rotation:
 
     def _is_always(self, file):
         cost = self._costs.get(file)
-        return cost is None or cost.total_s <= CHEAP_S or file.startswith((_RELEASED, _BUILD))
+        return cost is None or cost.total_s <= CHEAP_S or file.startswith((_RELEASED, _BUILD, *_TIDY))

@@ -64,7 +64,7 @@ jobs:
       - uses: actions/setup-python@v6
         with:
           python-version: ${{ matrix.python }}
-      - run: python3 -m venv .venv-dev && .venv-dev/bin/pip install -q -e '.[test]'
+      - run: python3 -m venv .venv-dev && .venv-dev/bin/pip install -q -e '.[test]' -c tests/constraints.txt
       # With CI set, a test fails instead of being skipped if a tool such as etcd is missing.
       - run: env -u CI .venv-dev/bin/pytest -n 3 --dist loadfile @tests/quick.txt
 

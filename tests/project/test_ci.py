@@ -13,6 +13,22 @@ from tests.shards import ALWAYS, SHARDS
 
 pytestmark = pytest.mark.long
 
+#: The two expensive files are in the first two shards.
+FILES = {
+    ".gitignore": "__pycache__/",
+    "kernel/source.py": "",
+    "docs/guide.md": "",
+    "docs/unread.md": "",
+    "docs/guarantees.md": "<!-- test_a -->",
+    "tests/__init__.py": "",
+    "tests/helper.py": 'PAGE = "docs/guide.md"',
+    "tests/test_first.py": "",
+    "tests/test_second.py": "from tests.helper import PAGE",
+    "tests/costs.txt": "30 0 1 tests/test_first.py\n20 0 1 tests/test_second.py",
+    "tests/newest.txt": "tests/test_first.py::TestOne",
+    **{f"tests/{name}.txt": "tests/other" for name in ("quick", "lowest", "windows")},
+}
+
 
 class Checkout:
     def __init__(self, folder):
@@ -20,18 +36,26 @@ class Checkout:
         (self.path / ".ci").mkdir(parents=True)
         shutil.copy(REPOSITORY / ".ci/run", self.path / ".ci")
         (self.path / "README.md").write_text("""eval "$COMMAND" # pip install -q -e '.[test]'\n""")
+        for name in ("affected.py", "shards.py"):
+            self.write(f"tests/{name}", (REPOSITORY / "tests" / name).read_text())
+        for name, text in FILES.items():
+            self.write(name, text)
         (folder / "apt-get").symlink_to(require_tool("true"))  # nothing is to be installed
         inherited = {name: value for name, value in os.environ.items() if not name.startswith(("GIT_", "TRIMARAN_"))}
         self.environment = inherited | {"PATH": f"{folder}:{os.environ['PATH']}", "GIT_CONFIG_GLOBAL": os.devnull}
         self.git("init")
-        self.git("add", ".")
         self.commit()
+
+    def write(self, name, text):
+        (self.path / name).parent.mkdir(parents=True, exist_ok=True)
+        (self.path / name).write_text(text)
 
     def git(self, *arguments):
         command = [require_tool("git"), "-c", "user.name=test", "-c", "user.email=test@example.org", *arguments]
         return subprocess.check_output(command, cwd=self.path, env=self.environment, text=True).strip()
 
     def commit(self):
+        self.git("add", ".")
         self.git("commit", "--allow-empty", "-m", "a commit")
 
     def run(self, *arguments, command="true", **variables):
@@ -39,14 +63,17 @@ class Checkout:
         return subprocess.run([self.path / ".ci/run", *arguments], env=environment, capture_output=True, text=True)
 
     def results(self):
-        return dict(re.findall(r"(?m)^([\w-]+) +(passed|failed|unfinished|not run)", self.run("--status").stdout))
+        return dict(
+            re.findall(r"(?m)^([\w-]+) +(passed|outdated|failed|unfinished|not run)", self.run("--status").stdout)
+        )
+
+    def source_and_seed(self):
+        return re.search(r"Source (\w+): a release needs seed (\d+)", self.run("--status").stdout).groups()
 
     def pass_parts(self, parts):
-        commit = self.git("rev-parse", "HEAD")
+        source, seed = self.source_and_seed()
         for part in parts:
-            record = self.path / ".git/ci" / commit / part / str(int(commit[:7], 16))
-            record.parent.mkdir(parents=True)
-            record.write_text("passed\n")
+            self.write(f".git/ci/{source}/{part}/{seed}", f"passed {self.git('rev-parse', 'HEAD')}\n")
 
 
 @pytest.fixture
@@ -65,12 +92,52 @@ def test_commit_decides_the_shard(checkout):
         checkout.commit()
 
 
-def test_newest_result_of_a_part_is_recorded_for_its_commit(checkout):
+def test_newest_result_of_a_part_is_recorded_for_its_source(checkout):
     for command, code, result in [("true", 0, "passed"), ("false; true", 1, "failed"), ("true", 0, "passed")]:
         assert checkout.run("readme", command=command).returncode == code
         assert checkout.results()["readme"] == result
+    _, seed = checkout.source_and_seed()
+    checkout.write("kernel/source.py", "changed")
     checkout.commit()
     assert set(checkout.results().values()) == {"not run"}
+    assert checkout.source_and_seed()[1] != seed
+
+
+@pytest.mark.parametrize(
+    ("name", "text", "outdated"),
+    [
+        ("docs/unread.md", "changed", {"lint", ALWAYS}),
+        ("docs/guide.md", "changed", {"lint", ALWAYS, SHARDS[1]}),
+        ("docs/guarantees.md", "changed <!-- test_a -->", {"lint", ALWAYS}),
+        ("tests/test_first.py", "changed", {"lint", ALWAYS, SHARDS[0], "newest"}),
+        ("tests/test_new.py", "", {"lint", ALWAYS}),
+        ("docs/guarantees.md", "<!-- test_b -->", "all"),
+        ("tests/helper.py", "changed", "all"),
+        ("deploy/chart.yaml", "", "all"),
+    ],
+)
+def test_change_outside_the_source_outdates_only_the_parts_that_have_it(checkout, name, text, outdated):
+    parts, before = set(checkout.results()), checkout.source_and_seed()
+    checkout.pass_parts(parts)
+    checkout.write(name, text)
+    checkout.commit()
+    outdated = parts if outdated == "all" else outdated
+    assert checkout.results() == {part: "outdated" if part in outdated else "passed" for part in parts}
+    assert checkout.source_and_seed() == before
+    assert checkout.run("--status").returncode == 1
+
+
+def test_failure_outlasts_a_change_of_the_docs(checkout):
+    checkout.run("readme", command="false")
+    checkout.write("docs/unread.md", "changed")
+    checkout.commit()
+    assert checkout.results()["readme"] == "failed"
+
+
+def test_pass_at_a_commit_that_is_gone_does_not_count(checkout):
+    source, seed = checkout.source_and_seed()
+    checkout.write(f".git/ci/{source}/lint/{seed}", f"passed {'0' * 40}\n")
+    assert checkout.results()["lint"] == "outdated"
 
 
 def test_later_success_does_not_hide_a_failure(checkout, tmp_path):
@@ -98,7 +165,7 @@ def test_release_runs_the_parts_that_have_not_passed(checkout):
     assert checkout.run("--status").returncode == 0
 
 
-def test_release_needs_the_seed_of_its_commit_and_no_failure_with_another(checkout):
+def test_release_needs_the_seed_of_its_source_and_no_failure_with_another(checkout):
     checkout.pass_parts(checkout.results().keys() - {"readme"})
     for seed, command, code in [("1", "true", 1), ("1", "false", 1), ("", "true", 1), ("1", "true", 0)]:
         checkout.run("readme", command=command, TRIMARAN_FAULT_SEED=seed)

@@ -25,6 +25,9 @@ def parts(file, cost, cases):
         ("tests/kernel/test_new.py", None),
         ("tests/compatibility/released/test_stored_data.py", EXPENSIVE),
         ("tests/project/test_build.py", EXPENSIVE),
+        ("tests/project/test_layering.py", EXPENSIVE),
+        ("tests/project/manual/test_links.py", EXPENSIVE),
+        ("tests/project/manual/test_reference.py", EXPENSIVE),
     ],
 )
 def test_whole_file_always_runs(file, cost):
