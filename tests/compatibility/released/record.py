@@ -16,8 +16,9 @@ import click
 
 import trimaran
 from tests.build import REPOSITORY
-from tests.compatibility.released import owned_store, samples, shared_store
+from tests.compatibility.released import ordered_store, owned_store, samples, shared_store
 from tests.compatibility.released.released_build import (
+    WITHOUT_ORDERED_SAMPLE,
     WITHOUT_OWNED_SAMPLE,
     WITHOUT_SHARED_SAMPLE,
     package_path,
@@ -31,6 +32,12 @@ HERE = Path(__file__).parent
 #: With -S, Python ignores the .pth file of an editable install, and so has none of this checkout's packages.
 PYTHON = [sys.executable, "-S"]
 NOT_DATA = ("server.log", "member.toml", "trimaran.run")
+#: The modules that write further samples, each with the releases that are too old for it.
+WRITERS = {
+    shared_store: WITHOUT_SHARED_SAMPLE,
+    owned_store: WITHOUT_OWNED_SAMPLE,
+    ordered_store: WITHOUT_ORDERED_SAMPLE,
+}
 
 
 @click.command()
@@ -48,7 +55,7 @@ def main(commit, data):
                 subprocess.run(["tar", "-xzf", archive, "-C", folder], check=True)
             for sample in sorted(samples.SAMPLES.keys() - os.listdir(folder)):
                 (_record_database if sample == "postgresql" else _record_sample)(checkout, folder / sample, sample)
-            for module, earlier in ((shared_store, WITHOUT_SHARED_SAMPLE), (owned_store, WITHOUT_OWNED_SAMPLE)):
+            for module, earlier in WRITERS.items():
                 if commit not in earlier and not (folder / module.SAMPLE).exists():
                     _run(checkout, module.__name__, folder / module.SAMPLE)
             options = ["--owner=0", "--group=0", "--numeric-owner", *(f"--exclude={each}" for each in NOT_DATA)]

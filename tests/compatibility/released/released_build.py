@@ -27,6 +27,8 @@ RELEASES = [
 WITHOUT_SHARED_SAMPLE = RELEASES[: RELEASES.index("2e27791") + 1]
 #: Those before 0.7 had no claims, directory IDs or recorded protections.
 WITHOUT_OWNED_SAMPLE = RELEASES[: RELEASES.index("74990f9") + 1]
+#: Those before 0.8 had no `ordered_storage`.
+WITHOUT_ORDERED_SAMPLE = RELEASES[: RELEASES.index("f73f774") + 1]
 
 
 def released_build(target: Path, release: str) -> Path:

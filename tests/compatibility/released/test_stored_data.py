@@ -8,8 +8,13 @@ from pathlib import Path
 import pytest
 
 import trimaran
-from tests.compatibility.released import owned_store, samples, shared_store
-from tests.compatibility.released.released_build import RELEASES, WITHOUT_OWNED_SAMPLE, WITHOUT_SHARED_SAMPLE
+from tests.compatibility.released import ordered_store, owned_store, samples, shared_store
+from tests.compatibility.released.released_build import (
+    RELEASES,
+    WITHOUT_ORDERED_SAMPLE,
+    WITHOUT_OWNED_SAMPLE,
+    WITHOUT_SHARED_SAMPLE,
+)
 from tests.plugins.client.host.shared.hosts import until
 from tests.plugins.order.server import one_postgres
 from tests.plugins.tasks.backup.live import archived, cli
@@ -176,3 +181,16 @@ def test_store_keeps_its_id_its_protections_and_its_claim(release, tmp_path, cap
     for starts, name in enumerate(("data", "next", "data"), 2):  # at its last start, it is behind the backup
         with owned_store.opened(folder, name) as store:
             assert store.increment("starts") == starts
+
+
+@pytest.mark.parametrize("release", [*RELEASES[len(WITHOUT_ORDERED_SAMPLE) :], "this build"])
+def test_state_of_an_ordered_backend_opens_intact(release, tmp_path):
+    folder = tmp_path / ordered_store.SAMPLE
+    if release in RELEASES:
+        unpack(release, ordered_store.SAMPLE, tmp_path)
+    else:
+        ordered_store.write(folder)
+    with ordered_store.opened(folder) as node:
+        assert (node.get("k", revision=2).value, node.get("k").value) == (b"old", b"new")
+        assert node.leases() == (node.get("k").lease,)
+        assert node.auth.role_list() == (ordered_store.LONG_NAME,)
