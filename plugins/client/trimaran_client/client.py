@@ -141,9 +141,9 @@ class Client(SessionClient):
             label: what others see of the holder. By default, the machine's name and the process ID.
 
         Entering raises TimeoutError after `timeout_s`, and RuntimeError if this thread or task would wait
-        for itself: it holds this lock object, or there is no timeout and an enclosing `with` has the same
-        name. It raises SessionLost or LockLost if an outage or a deletion has cost it its place among the
-        waiters.
+        for itself: it is already inside this lock object's block, or there is no timeout and an enclosing
+        `with` has the same name. It raises SessionLost or LockLost if an outage or a deletion has cost it
+        its place among the waiters.
         """
         return Lock(self, name, ttl_s=ttl_s, timeout_s=timeout_s, label=label)
 
@@ -194,9 +194,9 @@ class Client(SessionClient):
         >>> job.stop()
 
         The store records the last run, so a restart does not repeat a period. If no process was running for
-        several periods, they make one run. A run that fails, or whose process dies, is not repeated. The
-        job does not keep its program running: end a script with `job.wait()`. With an async store, do not
-        `await` this call.
+        several periods, the missed ones are merged into one run. A run that fails, or whose process dies,
+        is not repeated. The job does not keep its program running: end a script with `job.wait()`. With an
+        async store, do not `await` this call.
 
         Args:
             name: identifies the job across processes and deployments. It replaces this client's earlier job

@@ -7,7 +7,7 @@ KeyboardInterrupt, or the loss that a `cancel_on_loss` block of the thread waits
 from __future__ import annotations
 
 import threading
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from functools import partial
 from typing import Any, TypeVar
 
@@ -82,18 +82,24 @@ def held_back_after_loss(call: PortalCall[T]) -> PortalCall[T]:
     """Keep the call from starting if the client's thread knows of a loss that has not reached this thread yet.
 
     A loss wakes its waiters before its `cancel_on_loss` blocks have ended. So a thread can see `wait_lost` return, and pass
-    the check in `begin`. The caller must abandon the call when its wait raises the loss.
+    the check in `begin`.
     """
     if LOSSES.outcomes and not call.is_clean_up:
         call.function = partial(_unless_lost, tuple(LOSSES.outcomes), call.function)
     return call
 
 
-async def _unless_lost(losses: tuple[Outcome[Any], ...], function: Callable[[], Awaitable[T]]) -> T:
-    await trio.lowlevel.checkpoint()  # blocks that are already cancelled end meanwhile
-    if any(loss.error is not None for loss in losses):
-        await trio.sleep_forever()
+async def _unless_lost(losses: Sequence[Outcome[Any]], function: Callable[[], Awaitable[T]]) -> T:
+    await raise_if_any_lost(losses)
     return await function()
+
+
+async def raise_if_any_lost(losses: Sequence[Outcome[Any]]) -> None:
+    """Like `raise_if_lost`, but in the client's thread, which knows of a loss first."""
+    await trio.lowlevel.checkpoint()  # blocks that are already cancelled end meanwhile
+    for loss in losses:
+        if loss.error is not None:
+            raise loss.error
 
 
 def wait_unless_lost(*outcomes: Outcome[Any], timeout_s: float | None = None) -> bool:

@@ -323,6 +323,19 @@ def test_cancel_on_loss_prevents_a_write_that_begins_before_the_loss_has_reached
             assert client.get(key("late")) is None
 
 
+def test_cancel_on_loss_prevents_the_commit_of_a_transaction_that_outlasts_its_lock(threads_end):
+    client, key = threads_end.client, threads_end.key
+
+    def write_and_lose_the_lock(txn):
+        txn.put(key("late"), b"v")
+        in_thread(lambda: (client.delete_prefix(key("lock")), lock.wait_lost())).result(SOON_S)
+
+    for _ in range(5):
+        with client.lock(key("lock")) as lock, pytest.raises(LockLost), lock.cancel_on_loss():
+            stm_blocking(client, write_and_lose_the_lock)
+        assert client.get(key("late")) is None
+
+
 def test_cancel_on_loss_does_not_interrupt_a_block_without_calls(threads_end: BlockingEnd) -> None:
     client = threads_end.client
     with client.session() as session:
