@@ -22,6 +22,8 @@ LISTS = {
 }
 EVERY_PART = {"lint", "seeds", ALWAYS, *SHARDS, *LISTS}
 TESTS = Path("tests")
+#: These run or collect other test files without importing them.
+RUN_OTHER_TESTS = {"tests/system/mutations/test_mutations.py", "tests/project/test_selection.py"}
 #: The test names on this page decide which cases `always` takes from the shards.
 PROMISES = "docs/guarantees.md"
 
@@ -42,10 +44,11 @@ def affected_parts(old, new):
 
 def parts_affected_by(path):
     if path.parts[0] == "tests" and path.match("test_*.py"):
-        return {"lint"} | parts_with(importers({path.as_posix()}))
+        return {"lint"} | parts_with(importers({path.as_posix()}) | RUN_OTHER_TESTS)
     if path.suffix in (".md", ".png", ".svg") and path.parts[0] not in ("kernel", "plugins"):
         # Tests name a page with or without its suffix, or read all pages. The formatter checks a page's code.
-        names_it = re.compile(rf"""["/]{re.escape(path.stem)}(?:{re.escape(path.suffix)}|")|\*\.md|}}\.md""")
+        suffix = re.escape(path.suffix)
+        names_it = re.compile(rf"""["/]{re.escape(path.stem)}(?:{suffix}\b|")|[*}}]{suffix}\b""")
         readers = {name for name, text in modules().items() if names_it.search(text)}
         return {"lint", *["readme"] * (path.name == "README.md")} | parts_with(importers(readers))
     return EVERY_PART

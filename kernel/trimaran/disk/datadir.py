@@ -100,7 +100,8 @@ class DataDir:
             if found.get(role, name) != name:
                 raise StorageForeignError(
                     f"{self.path} has a {role} written by storage {found[role]!r}, not {name!r}: "
-                    f"select {found[role]!r} with a flag or in --config-file, or start with an empty directory"
+                    f"select {found[role]!r} with a flag, in --config-file or as a keyword in Python, "
+                    "or start with an empty directory"
                 )
         recorded, selected = found.get(_WRAPPERS, ""), ",".join(wrappers)
         if used and recorded != selected:
