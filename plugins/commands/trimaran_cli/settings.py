@@ -313,7 +313,13 @@ def take_file(
 
 
 def require_destination(ctx: click.Context) -> None:
-    """Raise UsageError if the data would go to the default directory, which the file's member would never read."""
+    """Raise UsageError if the data would go to a directory that the member would never read, or would mistake for its own."""
+    if (target := ctx.params.get("data_dir")) and _is_other_location(Path(target)):
+        raise click.UsageError(
+            f"--data-dir {target} looks like a member's configuration file or a URL, not a directory: "
+            "for PostgreSQL or a cluster, see docs/backup.md#restore",
+            ctx,
+        )
     file: ConfigFile | None = ctx.meta.get(_FILE)
     order = (file and file.values.get("order")) or "raft"
     sources = {ctx.get_parameter_source(name) for name in ("order", "data_dir")}
@@ -323,6 +329,13 @@ def require_destination(ctx: click.Context) -> None:
             "or --data-dir to restore into a directory",
             ctx,
         )
+
+
+def _is_other_location(path: Path) -> bool:
+    """An application that opens member.toml would silently leave its cluster for a directory with that name."""
+    return not path.is_dir() and (
+        path.suffix in (".toml", ".yaml", ".yml") or bool(re.match(r"\w\w+:/", path.as_posix()))
+    )
 
 
 def warn_of_unused_member_settings(ctx: click.Context, *, into_log: bool) -> None:

@@ -112,6 +112,13 @@ def test_store_that_is_still_open_is_not_moved(shop):
     assert not any((shop.folder / name).exists() for name in ("shop.db", "prod", "data-old"))
 
 
+@pytest.mark.parametrize("store", [POSTGRESQL["STORE"], CLUSTER["STORE"]])
+def test_restore_of_a_directory_is_refused_for_the_location_after_a_move(shop, store):
+    shop.run("mv member.toml member.toml-old")
+    assert "not a directory" in shop.run(f"trimaran snapshot restore backup --data-dir {store}", fails=True)
+    assert not any((shop.folder / name).exists() for name in ("member.toml", "profile:"))
+
+
 def test_repeated_steps_and_the_old_location_are_refused_after_the_move(shop):
     shop.run(TO_POSTGRESQL)
     assert "'data' is a file" in shop.run(TO_POSTGRESQL, fails=True)
