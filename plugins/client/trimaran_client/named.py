@@ -13,7 +13,7 @@ class Named:
 
     def _shown_name(self) -> str | bytes | None:
         """None if it has no name, or none yet."""
-        raise NotImplementedError
+        return None
 
     def __repr__(self) -> str:
         try:

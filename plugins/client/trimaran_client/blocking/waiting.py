@@ -107,6 +107,8 @@ def wait_unless_lost(*outcomes: Outcome[Any], timeout_s: float | None = None) ->
     wait_any((*outcomes, *LOSSES.outcomes), timeout_s)
     for outcome in outcomes:
         if outcome.is_done:
+            if outcome.error is not None and any(outcome.error is loss.error for loss in LOSSES.outcomes):
+                raise_if_lost()  # `raise_if_any_lost` has ended it, and the loss must count as raised
             return True
     raise_if_lost()
     return False
