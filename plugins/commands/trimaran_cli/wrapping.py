@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import re
 import shutil
 import sys
@@ -30,8 +29,8 @@ def summary_of(command: click.Command) -> str:
 
 
 def terminal_width() -> int | None:
-    """None for a pipe or a file, unless COLUMNS is set: a script expects each item on one line."""
-    return shutil.get_terminal_size().columns if sys.stdout.isatty() or "COLUMNS" in os.environ else None
+    """None for a pipe or a file, because a script expects each item on one line."""
+    return shutil.get_terminal_size().columns if sys.stdout.isatty() else None
 
 
 def wrapped(line: str, width: int | None, indent: int = 4) -> Iterator[str]:

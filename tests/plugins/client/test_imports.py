@@ -79,7 +79,9 @@ def test_dir_lists_names_before_they_are_imported() -> None:
 
 @pytest.mark.parametrize("client", [trimaran_client.Client, trimaran_client.BlockingClient])
 def test_help_of_each_method_begins_with_a_verb(client):
-    verbs = "Atomically Call Close Create Delete End Find Hold Iterate List Read Renew Return Run Store Undo Watch"
+    verbs = (
+        "Atomically Call Close Create Delete Discard End Find Follow Give Hold Iterate List Read Return Run Store Undo"
+    )
     methods = {name: each for name, each in inspect.getmembers(client, inspect.isfunction) if name[0] != "_"}
     assert "put" in methods
     assert not [name for name, each in methods.items() if str(inspect.getdoc(each)).split()[0] not in verbs.split()]

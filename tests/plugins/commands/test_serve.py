@@ -140,6 +140,7 @@ def test_serving_imports_no_other_command() -> None:
         "settings",
         "supervisor",
         "values",
+        "wrapping",
     )
     assert found.stdout == f"{[f'trimaran_cli.{name}' for name in names]}\n"
 

@@ -26,7 +26,6 @@ import anyio
 import trimaran
 from trimaran.disk.forks import release_in_children
 from trimaran.failures import StartupError
-from trimaran_backup.launcher import FIRST_SNAPSHOT_S
 from trimaran_client.file_locks import NO_FORK, LockFile, is_locked
 from trimaran_client.in_progress import in_progress
 from trimaran_client.log_relay import LOG
@@ -113,6 +112,8 @@ async def _wait_for_exit(process: Participant, role: Role, timeout_s: float | No
         with anyio.CancelScope(shield=True):
             while process.turn(role) is Step.WAIT:
                 if may_extend and is_locked(process.run.saving_lock):
+                    from trimaran_backup.launcher import FIRST_SNAPSHOT_S  # only now, because its package loads pluggy
+
                     may_extend, timeout_s = False, timeout_s + FIRST_SNAPSHOT_S
                     in_progress().delay_exit(timeout_s)
                 if anyio.current_time() >= began + timeout_s:
