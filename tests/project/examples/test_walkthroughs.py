@@ -104,7 +104,7 @@ def test_doctor_leaves_no_warning_in_the_logs_of_a_healthy_cluster(folder):
         reader.start("trimaran cluster run prod", "...\nReady. ...\n")
         reader.run(". prod/client/env; eventually 'trimaran doctor'")
     logs = [path.read_text() for path in folder.glob("prod/*/member.log")]
-    assert [bool(re.search("tls_failed|peer_refused", log)) for log in logs] == [False] * 3
+    assert [bool(re.search("tls_failed|sent no certificate", log)) for log in logs] == [False] * 3
 
 
 @pytest.mark.long

@@ -96,11 +96,14 @@ def test_killed_or_paused_worker_delays_a_periodic_job_only_until_its_lock_ends(
         return run(plan.seed, plan.settings, kept=Kept(faults=kept)).violation
 
     drawn = (make_plan(seed, replace(SETTINGS, members=1, seconds=60)) for seed in count())
-    plans = list(islice((plan for plan in drawn if all(hits(plan, kind, "periodic job") for kind in WORKER_FAULTS)), 6))
-    assert list(filter(None, map(run_with_worker_faults, plans))) == []
+    plans = list(
+        islice((plan for plan in drawn if all(hits(plan, kind, "periodic job") for kind in WORKER_FAULTS)), 80)
+    )
     target = "trimaran_client.periodic.worker:Worker._try_to_run"
     with mutated(Mutation("the lock outlasts its TTL", target, "job.ttl_s", "4 * job.ttl_s")):
-        assert any(str(violation).startswith("no period skipped") for violation in map(run_with_worker_faults, plans))
+        # The fault must hit a worker during its run, which happens in about one plan of ten.
+        showing = next(plan for plan in plans if str(run_with_worker_faults(plan)).startswith("no period skipped"))
+    assert list(filter(None, map(run_with_worker_faults, [showing, *plans[:6]]))) == []
 
 
 @pytest.mark.long
