@@ -18,6 +18,13 @@ NOT_SYNCED = {"            fsync_data(fd)\n": ""}
 MEMBERS_EXPIRE = '            database.execute("REPLACE INTO members VALUES (?, ?)", [member, now])\n'
 APPENDED = "            return self._view(database, after)\n\n    def read"
 READ = '            database.execute("BEGIN")  #'
+#: `ordered_storage` prevents these, so they are made in the template of 0.7, whose state has the full interface.
+IN_A_FULL_STATE = {
+    "batches that reach the disk in any order",
+    "an install that overwrites the old content in place",
+    "keys sorted as text",
+    "long keys stored by their prefix only",
+}
 #: By mistake: the kind of plugin, what is changed in the one that `trimaran plugin new` writes, and the test.
 MISTAKES: dict[str, tuple[str, dict[str, str], str]] = {
     "entries that are not synced": ("storage", NOT_SYNCED, "test_appended_entries_survive_a_power_cut"),

@@ -12,15 +12,22 @@ import trimaran_testing.frontend
 import trimaran_testing.loop
 import trimaran_testing.order
 import trimaran_testing.transport_tests
+from tests.compatibility.released.released_build import released_build
 from tests.plugins.testing.broken_logs import OUTAGE_MISTAKES, OutageContract
 from tests.plugins.testing.generated import generated
 from tests.plugins.testing.late_log import LateLog, LateServer
-from tests.plugins.testing.mistakes import MISTAKES, ON_A_SERVER, run
+from tests.plugins.testing.mistakes import IN_A_FULL_STATE, MISTAKES, ON_A_SERVER, run
 from trimaran.hooks.storage import StorageError
 from trimaran.hooks.transport import TransportError
+from trimaran_cli import scaffold
 from trimaran_memory import MemoryState
 from trimaran_testing.loop import open_sockets
 from trimaran_testing.storage import StorageContract, Stores
+
+
+def use_the_templates_of_07(folder, monkeypatch):
+    release = released_build(folder / "release", "f73f774")
+    monkeypatch.setattr(scaffold, "_TEMPLATES", release / "plugins/commands/trimaran_cli/templates")
 
 
 @pytest.mark.parametrize("mistake", MISTAKES)
@@ -31,6 +38,8 @@ def test_a_mistake_is_detected(mistake: str, tmp_path: Path, monkeypatch: pytest
         monkeypatch.setattr(suites, "_DEADLINE_S", 4.0)
     monkeypatch.setattr(trimaran_testing.order, "_SOON_S", 2.0)
     kind, changes, test = MISTAKES[mistake]
+    if mistake in IN_A_FULL_STATE:
+        use_the_templates_of_07(tmp_path, monkeypatch)
     (tmp_path / "package").mkdir()
     (tmp_path / "data").mkdir()
     suite = generated(kind, changes, tmp_path / "package")
@@ -49,6 +58,13 @@ def test_the_plugin_without_mistakes_passes_the_same_tests(kind: str, tmp_path: 
     for number, test in enumerate(sorted({test for each, _, test in MISTAKES.values() if each == kind})):
         (tmp_path / str(number)).mkdir()
         run(suite, test, tmp_path / str(number))
+
+
+@pytest.mark.parametrize("test", sorted({MISTAKES[mistake][2] for mistake in IN_A_FULL_STATE}))
+def test_the_full_state_without_mistakes_passes_the_same_tests(test: str, tmp_path: Path, monkeypatch) -> None:
+    use_the_templates_of_07(tmp_path, monkeypatch)
+    (tmp_path / "data").mkdir()
+    run(generated("storage", {}, tmp_path / "package"), test, tmp_path / "data")
 
 
 @pytest.mark.parametrize("mistake", OUTAGE_MISTAKES)
