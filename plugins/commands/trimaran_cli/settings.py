@@ -28,6 +28,7 @@ from trimaran_cli.values import FALSE, TRUE, Parsed, UserPath
 from trimaran_settings.config_file import ConfigFile, ConfigFileError, read_config_file
 from trimaran_settings.doubts import doubts
 from trimaran_settings.etcd_settings import ALIASES, OFF, SWITCHES, UNSUPPORTED, own_name, refusal
+from trimaran_settings.file_names import has_config_name
 from trimaran_settings.model import PLUGIN_KINDS, SETTINGS
 from trimaran_settings.plugin_options import with_option
 from trimaran_settings.syntax import BOOLEAN
@@ -333,9 +334,8 @@ def require_destination(ctx: click.Context) -> None:
 
 def _is_other_location(path: Path) -> bool:
     """An application that opens member.toml would silently leave its cluster for a directory with that name."""
-    return not path.is_dir() and (
-        path.suffix in (".toml", ".yaml", ".yml") or bool(re.match(r"\w\w+:/", path.as_posix()))
-    )
+    is_like_url = re.match(r"\w\w+:/", path.as_posix()) is not None
+    return has_config_name(str(path)) or (is_like_url and not path.is_dir())
 
 
 def warn_of_unused_member_settings(ctx: click.Context, *, into_log: bool) -> None:

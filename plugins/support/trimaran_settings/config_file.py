@@ -17,6 +17,7 @@ from typing import Any
 
 from trimaran.node import ConfigError
 from trimaran_settings.etcd_settings import OFF, SECURITY_BLOCKS, SECURITY_KEYS, UNSUPPORTED, own_name, refusal
+from trimaran_settings.file_names import YAML_SUFFIXES
 from trimaran_settings.members import member_settings, substituted
 from trimaran_settings.model import SETTINGS
 from trimaran_settings.plugin_options import OPTION_KINDS, checked_tables, overlaid
@@ -38,7 +39,6 @@ MARKS = {
     "in order, or if there were none, repeat the restore",
     REMOVAL_MARK: "this member was removed; if `trimaran cluster remove-member` was interrupted, repeat it",
 }
-_YAML_SUFFIXES = (".yaml", ".yml")
 #: The text before such tabs: it has no open quote.
 _TAB_AFTER_VALUE = re.compile(r"""^((?:[^"'#]|"[^"]*"|'[^']*')*?)[ \t]*\t[ \t]*(?=#|$)""")
 _KEY = re.compile(r"""\s*["']?([A-Za-z0-9_-]+)["']?\s*=""")
@@ -121,7 +121,7 @@ class ConfigFile:
 def read_config_file(path: Path, name: str | None = None, *, needs_member: bool = True) -> ConfigFile:
     """`name` selects a member if the file has several. Raises ConfigFileError."""
     text = _text(path)
-    if path.suffix in _YAML_SUFFIXES:
+    if path.suffix in YAML_SUFFIXES:
         return _from_yaml(path, text)
     try:
         return _from_toml(path, text, name, needs_member)

@@ -17,6 +17,7 @@ from typing import Final
 
 from trimaran.disk.datadir import LOCK, LOG_LINK, UNFINISHED_PREFIX, make_dirs, open_data_dir
 from trimaran.disk.fsync import fsync_dir, replace_file
+from trimaran_support.ordered.folders import is_state_folder
 
 ASIDE: Final = "set-aside"
 _FOLDER: Final = f"{UNFINISHED_PREFIX}swap"
@@ -28,8 +29,6 @@ _STAYING: Final = ("format", LOCK, LOG_LINK)
 _OF_A_STORE: Final = re.compile(
     r"(log|state)(\.db|-\d+\.mdb).*|forced|schedule|repairs|repairing|damaged|trimaran\.(history|no-backup)"
 )
-#: The folder of a state from `ordered_storage`. The new store's has another random name.
-_ORDERED_FOLDER: Final = re.compile(r"(.+)-[0-9a-f]{32}")
 
 
 def _homes(data_dir: Path) -> list[Path]:
@@ -85,7 +84,7 @@ def finish_swap(data_dir: Path) -> Path | None:
 
 
 def _is_of_store(name: str, new: set[str]) -> bool:
-    if (stem := _ORDERED_FOLDER.fullmatch(name)) and f"{stem[1]}.current" in new:
+    if is_state_folder(name, new):  # the new store's folder has another random name
         return True
     is_replaced = name in new or name.startswith(tuple(f"{each}-" for each in new if "." in each))
     return name not in _STAYING and (is_replaced or bool(_OF_A_STORE.fullmatch(name)))

@@ -58,6 +58,7 @@ async def dial(
 
 
 def _has_store(endpoint: ServerEndpoint) -> bool:
+    """Like `datadir.is_used`, which a client must not import, because it is server code."""
     return os.path.exists(os.path.join(endpoint.url, "format"))
 
 

@@ -24,6 +24,7 @@ from trimaran_client.log_relay import LOG
 from trimaran_host.shared.profile import FILE, SCHEME, is_profile
 from trimaran_host.shared.run_directory import RunDirectory
 from trimaran_host.shared.terms import LOG_SETTINGS, PLUGIN_CODE, Terms
+from trimaran_settings.file_names import has_config_name
 from trimaran_support.locations import expand_home, path_mistake
 
 
@@ -35,7 +36,6 @@ OPEN_TIMEOUT_S: Final = DefaultTimeout(30.0)
 _POSTGRESQL: Final = re.compile(r"postgres(ql)?(\+\w+)?://", re.IGNORECASE)
 #: What remains of a scheme in `BASE_DIR / "profile://shop"`.
 _SCHEMES: Final = frozenset(("profile:", "http:", "https:", "unix:", "unixs:", "postgres:", "postgresql:"))
-_CONFIG_SUFFIXES: Final = (".toml", ".yaml", ".yml")
 
 
 def _working_directory() -> str:
@@ -86,7 +86,7 @@ def make_plan(location: str | os.PathLike[str] | None, keywords: Mapping[str, An
 
 
 def is_config_file(path: str) -> bool:
-    return os.path.isfile(path) or (path.endswith(_CONFIG_SUFFIXES) and not os.path.isdir(path))
+    return os.path.isfile(path) or has_config_name(path)
 
 
 def _with_location(location: str | os.PathLike[str] | None, keywords: Mapping[str, Any]) -> dict[str, Any]:

@@ -11,7 +11,7 @@ import os
 import re
 import shutil
 import threading
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
 from fnmatch import fnmatchcase
 from glob import escape
@@ -37,6 +37,12 @@ def _folder_pattern(name: str) -> str:
 
 def state_files(name: str) -> tuple[str, ...]:
     return f"{escape(name)}.current", _folder_pattern(name)
+
+
+def is_state_folder(name: str, files: Container[str]) -> bool:
+    """Whether a folder with this name belongs to a state whose NAME.current is among `files`."""
+    stem = name.rpartition("-")[0]
+    return f"{stem}.current" in files and fnmatchcase(name, _folder_pattern(stem))
 
 
 def _advice(folders: Sequence[Path]) -> str:
