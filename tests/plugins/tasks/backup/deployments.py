@@ -94,6 +94,8 @@ class Container:
         self.writes = "five minutes" not in world.events or world.random.random() < 0.7
         #: Whether it has been a standby for five minutes.
         self.is_late = False
+        #: Whether it has moved to a new folder. The warning about that folder then follows the one about its displacement.
+        self._has_left_folder = False
 
     def _before_request(self):
         world = self.world
@@ -201,11 +203,14 @@ class Container:
         if (archived := world.archived.get(own, [])) != disk.writes[: len(archived)]:  # a copy has written there
             self.ownership.step_down()
             self.ownership.leave_folder(root, own := world.random.randbytes(4).hex())
+            self._has_left_folder = True
         if (folder_name := root.folders.get(own)) is None:
             self.ownership.settle(world.now)
             folder_name = FolderName(
                 max([0, *(each.number for each in root.folders.values())]) + 1, disk.cluster_id, own
             )
+            if self._has_left_folder:
+                self._log("backup_new_history")
         folder, revision = self.archive.folder(str(folder_name)), len(disk.writes) + 1
         tip = Point(revision, revision, world.now, 0)
         if len(world.archived.get(own, [])) != len(disk.writes) or own not in root.folders:

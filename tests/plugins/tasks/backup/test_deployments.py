@@ -37,6 +37,12 @@ def test_no_archived_write_is_lost_silently(events):
     assert any("backup_displaced" in str(each.warnings) for each in worlds) == (events != ORDERLY)
 
 
+@pytest.mark.parametrize("seed", [340, 503])
+def test_displaced_copy_reports_the_new_folder_that_has_its_writes(seed):
+    (world := World(seed, ORDERLY * 2 + FAULTS)).run()
+    assert "backup_new_history" in str(world.warnings)
+
+
 @pytest.mark.parametrize("events", [LATE * 3 + ORDERLY, LATE * 3 + FAULTS], ids=["orderly", "with faults"])
 def test_late_standby_takes_over_only_for_a_write_and_after_a_new_one_could(events):
     assert sum(each.late_takeovers for each in run_all(events)) > 2

@@ -342,6 +342,8 @@ def test_old_copy_of_a_killed_store_is_displaced_and_then_restored(tmp_path, mon
     next(tmp_path.glob("backup/closed-*")).unlink()
     with node("copy"):
         until(lambda: logged(caplog, "backup_displaced"))
+        until(lambda: logged(caplog, "backup_new_history"))
+        assert read_tenure(tmp_path / "copy").folder_id in logged(caplog, "backup_new_history")[-1]
     monkeypatch.setattr(ownership, "SILENCE_S", 0.2)
     assert run("copy") == 3
 
