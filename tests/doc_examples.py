@@ -17,15 +17,15 @@ class Shown(NamedTuple):
     output: list[str]
 
 
+def commands(block: str) -> list[tuple[str, str]]:
+    """Each command of a `console` block, with its output. A line that begins with `>` continues the command."""
+    found = re.findall(r"^\$ (.*\n(?:>.*\n)*)((?:(?!\$ ).*\n)*)", block, re.MULTILINE)
+    return [(re.sub(r"(?m)^> ?", "", command).rstrip("\n"), output) for command, output in found]
+
+
 def shown(page: str) -> list[Shown]:
-    commands: list[Shown] = []
-    for block in _BLOCK.findall((REPOSITORY / "docs" / page).read_text()):
-        for line in block.splitlines():
-            if line.startswith("$ "):
-                commands.append(Shown(line[2:], []))
-            else:
-                commands[-1].output.append(line)
-    return commands
+    blocks = _BLOCK.findall((REPOSITORY / "docs" / page).read_text())
+    return [Shown(command, output.splitlines()) for block in blocks for command, output in commands(block)]
 
 
 def first_lines(command: str, count: int, environment: dict[str, str], folder: Path) -> list[str]:

@@ -47,6 +47,7 @@ def test_client_shows_its_endpoints_without_credentials(tmp_path):
         with trimaran.connect_blocking(endpoint, **credentials) as client:
             assert repr(client) == f"<BlockingRemoteClient {endpoint!r}>"
         assert repr(client) == f"<BlockingRemoteClient {endpoint!r}>"
+        assert "secret" not in repr(trimaran.connect(endpoint, **credentials))
 
 
 def test_object_whose_constructor_has_failed_shows_its_class():

@@ -3,38 +3,20 @@
 from __future__ import annotations
 
 import os
-import re
 import subprocess
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
 from tests.build import PYTHONPATH
+from tests.doc_examples import shown
 from tests.plugins.commands.ctl import WITHIN_S
-from tests.servers import REPOSITORY, Server, etcd, running
+from tests.servers import Server, etcd, running
 from tests.servers import trimaran as trimaran_server
 
 pytestmark = pytest.mark.long
-
-_BLOCK = re.compile(r"```console\n(.*?)```", re.DOTALL)
-
-
-def blocks(page: str) -> Iterator[tuple[str, list[str]]]:
-    """(command, output lines), in order; lines that begin with `> ` continue a command."""
-    command, output = "", list[str]()
-    for block in _BLOCK.findall((REPOSITORY / "docs" / page).read_text()):
-        for line in block.splitlines():
-            if line.startswith("$ "):
-                if command:
-                    yield command, output
-                command, output = line[2:], []
-            elif line.startswith("> "):
-                command += f"\n{line[2:]}"
-            else:
-                output.append(line)
-    yield command, output
 
 
 def environment(**variables: str) -> dict[str, str]:
@@ -73,14 +55,14 @@ def printed(command: str, folder: Path, variables: dict[str, str], count: int) -
 @pytest.mark.parametrize("kind", [etcd, trimaran_server], ids=["etcd", "trimaran"])
 def test_cli_page_examples_produce_the_documented_output(kind: Callable[[Path], Server], tmp_path: Path) -> None:
     with running(kind(tmp_path / "server")) as server:
-        for command, output in blocks("cli.md"):
+        for command, output in shown("cli.md"):
             found = printed(command, tmp_path, {"ETCDCTL_ENDPOINTS": server.url}, len(output))
             assert found == output, command
 
 
 def test_configuration_page_examples_produce_the_documented_output(tmp_path: Path) -> None:
     variables: dict[str, str] = {}
-    for command, output in blocks("configuration.md"):
+    for command, output in shown("configuration.md"):
         if command.startswith("export "):
             name, _, value = command.removeprefix("export ").partition("=")
             variables[name] = value

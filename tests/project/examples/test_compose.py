@@ -11,9 +11,9 @@ from pathlib import Path
 
 import pytest
 
+from tests.doc_examples import commands
 from tests.plugins.commands.composed import read_until, shell, started
 from tests.plugins.commands.ports import free_ports
-from tests.project.examples.walkthrough import commands
 from tests.servers import REPOSITORY, child_environment
 
 pytestmark = pytest.mark.long

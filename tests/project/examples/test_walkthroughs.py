@@ -5,7 +5,8 @@ from contextlib import closing
 
 import pytest
 
-from tests.project.examples.walkthrough import Reader, commands, matches
+from tests.doc_examples import commands
+from tests.project.examples.walkthrough import Reader, matches
 from tests.servers import REPOSITORY, require_tool
 from tests.system.drills.world import World, steps
 
@@ -103,8 +104,11 @@ def test_doctor_leaves_no_warning_in_the_logs_of_a_healthy_cluster(folder):
         reader.run("trimaran cluster init prod")
         reader.start("trimaran cluster run prod", "...\nReady. ...\n")
         reader.run(". prod/client/env; eventually 'trimaran doctor'")
-    logs = [path.read_text() for path in folder.glob("prod/*/member.log")]
-    assert [bool(re.search("tls_failed|sent no certificate", log)) for log in logs] == [False] * 3
+        # A member may refuse a peer while the cluster bootstraps.
+        sizes = {path: path.stat().st_size for path in folder.glob("prod/*/member.log")}
+        reader.run("trimaran doctor")
+    logs = [path.read_bytes()[size:].decode() for path, size in sizes.items()]
+    assert [re.findall(".*(?:tls_failed|peer_refused).*", log) for log in logs] == [[]] * 3
 
 
 @pytest.mark.long

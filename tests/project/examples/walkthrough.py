@@ -21,6 +21,7 @@ import sys
 from contextlib import suppress
 from pathlib import Path
 
+from tests.doc_examples import commands
 from tests.plugins.commands.ports import free_ports
 from tests.servers import REPOSITORY, child_environment, free_port
 from tests.system.cluster.harness import wait_for
@@ -51,12 +52,6 @@ def matches(shown, printed):
     lines, found = (re.sub(" +", " ", _VARYING.sub("_", text)).splitlines() for text in (shown, printed))
     parts = ["(?:.*\n)*" if line == "..." else ".*".join(map(re.escape, line.split("..."))) + " *\n" for line in lines]
     return re.fullmatch("".join(parts), "".join(f"{line}\n" for line in found))
-
-
-def commands(block):
-    """Each command of a `console` block, with its output. A line that begins with `>` continues the command."""
-    found = re.findall(r"^\$ (.*\n(?:>.*\n)*)((?:(?!\$ ).*\n)*)", block, re.MULTILINE)
-    return [(re.sub(r"(?m)^> ?", "", command).rstrip("\n"), output) for command, output in found]
 
 
 class Reader:

@@ -182,7 +182,7 @@ def _resolved(definition: griffe.Object) -> griffe.Object:
         text = f"`{function.name}` for threads: the client is open until its `with` block exits, or until `close()`."
         function, returns = function["__init__"], "BlockingRemoteClient"
     else:
-        text, returns = _without_async(documentation(function)), _ADAPTERS[str(call.function)].format(*adapter)
+        text, returns = documentation(function), _ADAPTERS[str(call.function)].format(*adapter)
     return griffe.Function(
         definition.name,
         parameters=function.parameters,
@@ -191,10 +191,6 @@ def _resolved(definition: griffe.Object) -> griffe.Object:
         parent=definition.parent,
         lineno=definition.lineno,
     )
-
-
-def _without_async(text: str) -> str:
-    return re.sub(r"\basync (?=with|for)|\bawait ", "", text)
 
 
 def _is_public(member: griffe.Object) -> bool:

@@ -120,6 +120,16 @@ def test_both_forms_have_the_same_docstrings_and_parameters(blocking, other):
             assert inspect.signature(ours).parameters == inspect.signature(theirs).parameters, name
 
 
+@pytest.mark.parametrize("name", ["Election", "Lock", "PeriodicJob", "PriorityQueue", "Queue", "WorkQueue"])
+def test_both_forms_of_a_recipe_have_the_same_docstrings(name):
+    blocking, other = getattr(trimaran.recipes, f"Blocking{name}"), getattr(trimaran.recipes, name)
+    # The blocking `consume` runs on threads of its own, and says so.
+    shared = {each for each in dir(blocking) if not each.startswith("_") and hasattr(other, each)} - {"consume"}
+    assert shared - INTERNAL
+    for each in shared - INTERNAL:
+        assert inspect.getdoc(getattr(blocking, each)) == inspect.getdoc(getattr(other, each)), each
+
+
 def test_each_recipe_that_the_guides_call_has_an_example():
     guides = "".join(page.read_text() for page in (REPOSITORY / "docs").glob("*.md"))
     called = set(re.findall(r"\brecipes\.(\w+)\(", guides)) - {"Endpoint"}
