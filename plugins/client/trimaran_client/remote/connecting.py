@@ -281,8 +281,10 @@ class connect(Opening[RemoteClient]):  # noqa: N801  # used as a function: `asyn
             self._watches.on_failed(ClientClosed())
             self._renewals.close()
             self._caller.close()
-            self._visits.close()
-            await self._tasks.close()
+            try:
+                await self._tasks.close()
+            finally:
+                self._visits.close()  # only now, because a dial that has just succeeded still adds its visit
 
 
 async def reject_old(client: RemoteClient) -> None:

@@ -15,6 +15,8 @@ import trimaran
 from tests.plugins.client.embedded.programs import DEADLINE_S, run
 from tests.plugins.client.host.shared.hosts import has_host, holding, hosts, replace_host, until
 from trimaran import errors
+from trimaran_client.remote import channel
+from trimaran_client.remote.visits import has_visitors
 
 HOLDER = """
     store = trimaran.open_store_blocking(".")
@@ -33,6 +35,32 @@ async def test_async_and_blocking_clients_share_one_host(tmp_path):
         assert (await anext(watch)).kv.value == b"w"
     assert len(hosts(tmp_path)) == 2
     assert not has_host(tmp_path)
+
+
+@pytest.mark.anyio
+async def test_store_that_closes_just_as_it_connects_is_no_earlier_client_of_the_next_host(tmp_path, monkeypatch):
+    class ReadyAtClose:
+        """Like an event that was set just before its waiter was cancelled."""
+
+        def __init__(self, event):
+            self.set, self.is_set, self._wait = event.set, event.is_set, event.wait
+
+        async def wait(self):
+            await self._wait()
+            answered.set()
+            with suppress(anyio.get_cancelled_exc_class()):
+                await anyio.sleep_forever()
+
+    def late_link(*arguments, real=channel.ServerLink):
+        link = real(*arguments)
+        link.ready = ReadyAtClose(link.ready)
+        return link
+
+    answered = anyio.Event()
+    monkeypatch.setattr(channel, "ServerLink", late_link)
+    async with trimaran.open_store(tmp_path):
+        await answered.wait()
+    assert not has_visitors(tmp_path)
 
 
 def test_concurrent_openers_start_one_host_and_leave_an_ordinary_directory(tmp_path):
