@@ -360,7 +360,7 @@ class LogStoreTests(RenamedTests, ABC):
 
     @promised(
         seam,
-        "Opening a store, `load`, the short reads and `close` leave every file and name unchanged",
+        "opening a store, `load`, the short reads and `close` leave every file and name unchanged",
     )
     def test_loading_changes_nothing(self, tmp_path: Path) -> None:
         """Checked when empty, after a clean stop and after a crash: the member may yet reject the directory."""
