@@ -110,10 +110,11 @@ class DetachedCalls:
 
     async def finish(self, *, wait: bool) -> None:
         """End the workers and tasks of this loop. A cancellation of the caller does not shorten the tasks' time."""
-        try:
-            await self.workers.finish(wait=wait)
-        finally:
-            await self._finish_tasks(wait=wait)
+        with self.workers.closing():
+            try:
+                await self.workers.finish(wait=wait)
+            finally:
+                await self._finish_tasks(wait=wait)
 
     async def _finish_tasks(self, *, wait: bool) -> None:
         if not self._own():

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
 from contextvars import ContextVar
 from datetime import timedelta
 from typing import Final, Protocol
@@ -45,12 +47,17 @@ class Stoppable(Protocol):
 CURRENT_WORKER: Final[ContextVar[Stoppable | None]] = ContextVar("CURRENT_WORKER", default=None)
 
 
+def _is_working(doer: Doer) -> bool:
+    return any(work.doer.identity in (doer.identity, CURRENT_WORKER.get()) for work in in_progress().all())
+
+
 class Workers:
     """The workers of one client. Each method applies to those in the caller's process and event loop."""
 
     def __init__(self) -> None:
         self._places: dict[Stoppable, tuple[Process, object]] = {}
-        self._draining: set[object] = set()
+        #: The loops in which the client is closing, once for each open block of `closing`.
+        self._closing: list[object] = []
         #: The threads or tasks that wait for the client to close, and so cannot finish their jobs.
         self.closers: list[object] = []
 
@@ -67,15 +74,24 @@ class Workers:
                 "a periodic job or consumer cannot close its own client, which waits for it: call its stop()"
             )
 
+    @contextmanager
+    def closing(self) -> Iterator[None]:
+        """During the block, no idle task or thread of this loop gets a new job."""
+        self._closing.append(loop := running_loop())
+        try:
+            yield
+        finally:
+            self._closing.remove(loop)
+
+    def check_not_closing(self, doer: Doer) -> None:
+        """Raises ClientClosed if the client is closing, unless `doer` is in a job, which may need to take another."""
+        if doer.loop in self._closing and not _is_working(doer):
+            raise ClientClosed
+
     def may_take(self, doer: Doer) -> bool:
         """Whether `doer` may take a job: if idle, not while the exit pauses it, and closing raises ClientClosed."""
-        is_closing = doer.loop in self._draining
-        if not (is_closing or doer.is_paused):
-            return True
-        is_working = any(work.doer.identity in (doer.identity, CURRENT_WORKER.get()) for work in in_progress().all())
-        if is_closing and not is_working:
-            raise ClientClosed
-        return is_working
+        self.check_not_closing(doer)
+        return not doer.is_paused or _is_working(doer)
 
     async def stop_all(self) -> None:
         """Let the workers' current runs end, and interrupt those that take too long."""
@@ -93,14 +109,11 @@ class Workers:
     async def drain(self) -> None:
         """Stop the workers, and give the open blocks of `take` the same time."""
         began = anyio.current_time() - in_progress().waited_s
-        self._draining.add(running_loop())
-        try:
+        with self.closing():
             await self.stop_all()
             with anyio.CancelScope(shield=True):
                 while any(anyio.current_time() < began + work.limit_s for work in self._blocks()):  # noqa: ASYNC110
                     await anyio.sleep(POLL_S)
-        finally:
-            self._draining.discard(running_loop())
         for work in self._blocks():
             LOG.warning("%s has not finished in time (stop_timeout_s), and will be delivered again", work.what)
 

@@ -237,6 +237,7 @@ class Delivery(ClaimBlock[Job]):
             if job is None:
                 await self._claim(session, self.client.backend, free[0])
             elif job._state is State.HELD:
+                self._workers.check_not_closing(cast(Doer, self._doer))  # the drain may be over
                 return job
             elif job._state is State.WAITING:
                 if await job._prepare():

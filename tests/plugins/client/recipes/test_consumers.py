@@ -16,6 +16,8 @@ from tests.plugins.client.recipes.several import client_of, until_keys
 from trimaran import Put, errors
 from trimaran.client import Client, ClientClosed
 from trimaran_client.backend import View
+from trimaran_client.detached import start_clean_up
+from trimaran_client.queues.delivery import Delivery
 
 pytestmark = pytest.mark.anyio
 FOREVER_S = 3600
@@ -35,7 +37,7 @@ def left(server):
 
 
 def is_draining(client):
-    return bool(client.backend.detached_calls.workers._draining)
+    return bool(client.backend.detached_calls.workers._closing)
 
 
 def ordinary(job):
@@ -201,6 +203,37 @@ async def test_async_client_waits_for_the_current_job(server, is_consumer):
         queue.consume(work) if is_consumer else tasks.start_soon(loop)
         await began.wait()
     assert left(server) == ["jobs"]
+
+
+@pytest.mark.parametrize("step", ["_front", "_claim"])
+async def test_take_that_is_still_running_after_the_drain_gets_no_job(server, monkeypatch, step):
+    async def until_drained():
+        is_paused.set()
+        await anyio.to_thread.run_sync(until, lambda: client.backend.detached_calls.closing_at)
+
+    async def late_front(*arguments, real=Delivery._front):
+        await until_drained()
+        return await real(*arguments)
+
+    async def late_claim(*arguments, real=Delivery._claim):
+        await real(*arguments)
+        await until_drained()
+
+    async def take():
+        try:
+            with suppress(ClientClosed):
+                async with client.work_queue("q").take() as job:
+                    taken.append(job.id)
+        finally:
+            has_ended.set()
+
+    taken, is_paused, has_ended = [], anyio.Event(), anyio.Event()
+    monkeypatch.setattr(Delivery, step, late_front if step == "_front" else late_claim)
+    async with anyio.create_task_group() as tasks, trimaran.connect(server.client_urls) as client:
+        start_clean_up(client.backend, has_ended.wait)  # the close waits for it, as for a slow release
+        tasks.start_soon(take)
+        await is_paused.wait()
+    assert (taken, left(server)) == ([], ["jobs", "jobs"])
 
 
 async def test_async_function_is_cancelled_at_the_limit(server):
