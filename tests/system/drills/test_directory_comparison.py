@@ -263,6 +263,8 @@ def test_embedded_and_older_members_with_an_allow_list_that_has_root(site, tmp_p
         assert site.findings() == {}
         assert "m2 rejects root's certificate" in cli("cluster", "add-user", older, "eve", code=1)
         site.downgrade()
+    for file in (site.prod / "hosts/m2/member.toml", site.machines / "m2/member.toml"):  # as docs/upgrading.md says
+        file.write_text(file.read_text().replace("auto-compact-when-full = true", ""))
     read_until(site.start("m2", PYTHONPATH=package_path(released_build(tmp_path / "release", "2e27791"))))
     site.cluster("add-user", "ada")
     assert {*site.findings(unchecked="the files of m2")} == lacking_policy("m1")
