@@ -94,12 +94,23 @@ def cleaning_up() -> Iterator[None]:
         DETACHMENT.reset(token)
 
 
+class _Awaited:
+    """Something that a closing client waits for, and cancels once its time is up."""
+
+    def __init__(self, calls: DetachedCalls) -> None:
+        self.ended = anyio.Event()
+        self.scope = anyio.CancelScope(deadline=calls.closing_at.get(running_loop(), inf))
+
+    def stop_at(self, ends_at: float) -> None:
+        self.scope.deadline = min(self.scope.deadline, ends_at)
+
+
 class DetachedCalls:
     """The detached tasks of one client. An embedded node's can be in several event loops."""
 
     def __init__(self) -> None:
-        #: Each with its loop.
-        self.running: dict[_Task[Any], object] = {}
+        #: The tasks and the blocks of `delaying_close`, each with its loop.
+        self.running: dict[_Awaited, object] = {}
         #: The tasks whose caller has stopped waiting for them. While there is one, no interrupted caller waits.
         self.overdue: set[_Task[Any]] = set()
         #: By loop and subject.
@@ -127,7 +138,7 @@ class DetachedCalls:
         finally:
             self.closing_at.pop(running_loop(), None)
 
-    def _own(self) -> list[_Task[Any]]:
+    def _own(self) -> list[_Awaited]:
         own = running_loop()
         return [task for task, loop in self.running.copy().items() if loop == own]
 
@@ -143,7 +154,7 @@ def workers_of(backend: Owner) -> Workers:
     return calls.workers if (calls := backend.detached_calls) else Workers()
 
 
-class _Task(Detachment, Generic[T]):
+class _Task(_Awaited, Detachment, Generic[T]):
     """A detached call. Its states, in order: running, `responded`, taken or abandoned by its caller, `ended` after any undo."""
 
     _result: T
@@ -157,10 +168,9 @@ class _Task(Detachment, Generic[T]):
         *,
         is_clean_up: bool = False,
     ) -> None:
-        self.responded = anyio.Event()
-        self.ended = anyio.Event()
         self._calls = backend.detached_calls or DetachedCalls()
-        self._scope = anyio.CancelScope(deadline=self._calls.closing_at.get(running_loop(), inf))
+        super().__init__(self._calls)
+        self.responded = anyio.Event()
         self._subject = subject and (running_loop(), subject)
         self._earlier = list(self._calls.by_subject.get(self._subject, ()))
         self._is_clean_up = is_clean_up
@@ -173,9 +183,6 @@ class _Task(Detachment, Generic[T]):
         self._calls.running[self] = running_loop()
         if subject:
             self._calls.by_subject.setdefault(self._subject, []).append(self)
-
-    def stop_at(self, ends_at: float) -> None:
-        self._scope.deadline = min(self._scope.deadline, ends_at)
 
     def take(self) -> T:
         self._decided.set()
@@ -227,7 +234,7 @@ class _Task(Detachment, Generic[T]):
     async def _run(self) -> None:
         DETACHMENT.set(self)
         IF_MISSED.set(None)
-        with closing(self), self._scope:
+        with closing(self), self.scope:
             try:
                 self._result, self._error = await self._make_call(), None
             except Exception as error:  # for the caller
@@ -265,7 +272,7 @@ class _Task(Detachment, Generic[T]):
                 del self._calls.by_subject[self._subject]
         self.responded.set()
         self.ended.set()
-        if self._scope.cancelled_caught:
+        if self.scope.cancelled_caught:
             LOG.warning("the client closes with an unfinished clean-up")
 
 
@@ -294,6 +301,24 @@ def begin_closing(backend: Owner, closer: object) -> None:
     if backend.detached_calls is not None:
         backend.detached_calls.workers.check_not_inside()
         backend.detached_calls.workers.closers.append(closer)
+
+
+@contextmanager
+def delaying_close(backend: Owner) -> Iterator[None]:
+    """Have a closing client wait for the block as for a detached task, so that the block can still start a clean-up.
+
+    Raises ClientClosed if that time is up.
+    """
+    calls = backend.detached_calls or DetachedCalls()
+    calls.running[block := _Awaited(calls)] = running_loop()
+    try:
+        with block.scope:
+            yield
+    finally:
+        del calls.running[block]
+        block.ended.set()
+    if block.scope.cancelled_caught:
+        raise ClientClosed
 
 
 async def finish_detached(backend: Owner, *, wait: bool = True) -> None:

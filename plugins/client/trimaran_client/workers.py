@@ -56,7 +56,7 @@ class Workers:
 
     def __init__(self) -> None:
         self._places: dict[Stoppable, tuple[Process, object]] = {}
-        #: The loops in which the client is closing, once for each open block of `closing`.
+        #: The loops in which the client is closing: one entry for each open `closing` block.
         self._closing: list[object] = []
         #: The threads or tasks that wait for the client to close, and so cannot finish their jobs.
         self.closers: list[object] = []

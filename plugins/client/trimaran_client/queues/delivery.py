@@ -23,7 +23,7 @@ import anyio.lowlevel
 from trimaran.api.errors import ApiError, LeaseNotFound
 from trimaran_client.backend import Backend
 from trimaran_client.closed import running_loop
-from trimaran_client.detached import Missed, clean_up, start_clean_up, try_in_place, workers_of
+from trimaran_client.detached import Missed, clean_up, delaying_close, start_clean_up, try_in_place, workers_of
 from trimaran_client.in_progress import Doer, Work, in_progress
 from trimaran_client.lifetime import Lifetime
 from trimaran_client.locks.block import ClaimBlock
@@ -213,7 +213,8 @@ class Delivery(ClaimBlock[Job]):
 
     async def _claim_one(self, free: list[Waiting]) -> Job | None:
         """Continue with the current claim, or try those jobs. None if other consumers have taken them all."""
-        with suppress(LeaseNotFound):  # it has expired already: the caller starts over
+        # If the lease has expired already, the caller starts over.
+        with suppress(LeaseNotFound), delaying_close(self.client.backend):
             session = await self._open_session()
             try:
                 if job := await self._claim_in(session, free):

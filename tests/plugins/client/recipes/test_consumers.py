@@ -230,10 +230,29 @@ async def test_take_that_is_still_running_after_the_drain_gets_no_job(server, mo
     taken, is_paused, has_ended = [], anyio.Event(), anyio.Event()
     monkeypatch.setattr(Delivery, step, late_front if step == "_front" else late_claim)
     async with anyio.create_task_group() as tasks, trimaran.connect(server.client_urls) as client:
-        start_clean_up(client.backend, has_ended.wait)  # the close waits for it, as for a slow release
+        if step == "_front":  # a close does not wait for a read, but it does for a slow release
+            start_clean_up(client.backend, has_ended.wait)
         tasks.start_soon(take)
         await is_paused.wait()
     assert (taken, left(server)) == ([], ["jobs", "jobs"])
+
+
+async def test_close_does_not_wait_forever_for_a_claim(server, monkeypatch):
+    async def hanging_claim(*_):
+        is_claiming.set()
+        await anyio.sleep_forever()
+
+    async def take():
+        with pytest.raises(ClientClosed):
+            await client.work_queue("q").take().__aenter__()
+
+    is_claiming = anyio.Event()
+    monkeypatch.setattr(Delivery, "_claim", hanging_claim)
+    monkeypatch.setattr("trimaran_client.detached.CLEAN_UP_S", 0.05)
+    async with anyio.create_task_group() as tasks, trimaran.connect(server.client_urls) as client:
+        tasks.start_soon(take)
+        await is_claiming.wait()
+    assert left(server) == ["jobs", "jobs"]
 
 
 async def test_async_function_is_cancelled_at_the_limit(server):
