@@ -30,6 +30,7 @@ import anyio.lowlevel
 from trimaran.api.errors import ApiError, Canceled
 from trimaran_client import timeouts
 from trimaran_client.closed import ClientClosed, running_loop
+from trimaran_client.forking import Process
 from trimaran_client.log_relay import LOG
 from trimaran_client.tasks import spawn, wait_uninterrupted
 from trimaran_client.timeouts import CLEAN_UP_S, GRACE_S, TIMEOUT_S, TIMER_SLACK_S, CallTimeout, ending_at, limit_s
@@ -109,8 +110,8 @@ class DetachedCalls:
     """The detached tasks of one client. An embedded node's can be in several event loops."""
 
     def __init__(self) -> None:
-        #: The tasks and the blocks of `delaying_close`, each with its loop.
-        self.running: dict[_Awaited, object] = {}
+        #: The tasks and the blocks of `delaying_close`, each with its process and loop.
+        self.running: dict[_Awaited, tuple[Process, object]] = {}
         #: The tasks whose caller has stopped waiting for them. While there is one, no interrupted caller waits.
         self.overdue: set[_Task[Any]] = set()
         #: By loop and subject.
@@ -139,8 +140,9 @@ class DetachedCalls:
             self.closing_at.pop(running_loop(), None)
 
     def _own(self) -> list[_Awaited]:
-        own = running_loop()
-        return [task for task, loop in self.running.copy().items() if loop == own]
+        """A forked child inherits its parent's entries, and one of its threads may reuse the ID of their loop's."""
+        here = Process.current, running_loop()
+        return [task for task, place in self.running.copy().items() if place == here]
 
 
 class Owner(timeouts.HasTimeout, Protocol):
@@ -180,7 +182,7 @@ class _Task(_Awaited, Detachment, Generic[T]):
         #: Stays if the task is cancelled.
         self._error: Exception | None = ClientClosed()
         spawn(self._run, copy_context(), lambda: self.stop_at(anyio.current_time() + CLEAN_UP_S))
-        self._calls.running[self] = running_loop()
+        self._calls.running[self] = Process.current, running_loop()
         if subject:
             self._calls.by_subject.setdefault(self._subject, []).append(self)
 
@@ -307,10 +309,10 @@ def begin_closing(backend: Owner, closer: object) -> None:
 def delaying_close(backend: Owner) -> Iterator[None]:
     """Have a closing client wait for the block as for a detached task, so that the block can still start a clean-up.
 
-    Raises ClientClosed if that time is up.
+    Raises ClientClosed if the close stops waiting and cancels the block.
     """
     calls = backend.detached_calls or DetachedCalls()
-    calls.running[block := _Awaited(calls)] = running_loop()
+    calls.running[block := _Awaited(calls)] = Process.current, running_loop()
     try:
         with block.scope:
             yield

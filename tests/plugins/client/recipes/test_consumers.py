@@ -16,7 +16,8 @@ from tests.plugins.client.recipes.several import client_of, until_keys
 from trimaran import Put, errors
 from trimaran.client import Client, ClientClosed
 from trimaran_client.backend import View
-from trimaran_client.detached import start_clean_up
+from trimaran_client.detached import delaying_close, start_clean_up
+from trimaran_client.forking import Process
 from trimaran_client.queues.delivery import Delivery
 
 pytestmark = pytest.mark.anyio
@@ -245,14 +246,24 @@ async def test_close_does_not_wait_forever_for_a_claim(server, monkeypatch):
     async def take():
         with pytest.raises(ClientClosed):
             await client.work_queue("q").take().__aenter__()
+        has_raised.set()
 
-    is_claiming = anyio.Event()
+    is_claiming, has_raised = anyio.Event(), anyio.Event()
     monkeypatch.setattr(Delivery, "_claim", hanging_claim)
     monkeypatch.setattr("trimaran_client.detached.CLEAN_UP_S", 0.05)
     async with anyio.create_task_group() as tasks, trimaran.connect(server.client_urls) as client:
         tasks.start_soon(take)
         await is_claiming.wait()
-    assert left(server) == ["jobs", "jobs"]
+    assert has_raised.is_set()
+
+
+async def test_forked_child_does_not_wait_for_a_claim_of_its_parent(server, monkeypatch):
+    async with trimaran.connect(server.client_urls) as client:
+        calls = client.backend.detached_calls
+        with delaying_close(client.backend), monkeypatch.context() as in_child:
+            assert len(calls._own()) == 1
+            in_child.setattr(Process, "current", Process())
+            assert calls._own() == []
 
 
 async def test_async_function_is_cancelled_at_the_limit(server):
