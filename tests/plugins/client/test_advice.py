@@ -36,6 +36,7 @@ def test_tls_options_without_a_scheme(caplog, scheme, options, is_warned):
 
 
 @pytest.mark.long
+@pytest.mark.posix
 def test_directory_without_a_store_says_how_to_create_one(tmp_path):
     for command in (["doctor"], ["get", "k"]):
         said = (
