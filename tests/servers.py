@@ -21,6 +21,7 @@ import ssl
 import subprocess
 import sys
 import time
+from collections import deque
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -51,7 +52,8 @@ _PORTS = range(25_000, 32_768)
 _PART = len(_PORTS) // int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))
 _FIRST = _PORTS[int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw")) * _PART]
 _any_port = random.SystemRandom()
-_ports_given: set[int] = set()
+#: Only the most recent ones, so that a long run does not use up the ranges of consecutive ports.
+_ports_given: deque[int] = deque(maxlen=_PART // 4)
 
 _running: list[Server] = []
 _fork_server: ForkServer | None = None
@@ -90,15 +92,21 @@ def go_program(source: Path, program: Path) -> Path:
 
 
 def free_port() -> int:
-    """Return a port that was free a moment ago, a different one each time; another process may still take it first.
+    """Return a port that was free a moment ago, and has not been returned recently; another process may still take it first.
 
     It is below the ports that Linux uses for outgoing connections, because one of those could take it in the meantime.
     """
+    return free_ports(1)
+
+
+def free_ports(count: int) -> int:
+    """Like `free_port`, but reserve consecutive ports, as the `cluster` commands need them. Return the first."""
     while True:
-        port = _any_port.randrange(_FIRST, _FIRST + _PART)
-        if port not in _ports_given and _can_listen(port):
-            _ports_given.add(port)
-            return port
+        first = _any_port.randrange(_FIRST, _FIRST + _PART - count + 1)
+        ports = range(first, first + count)
+        if all(port not in _ports_given and _can_listen(port) for port in ports):
+            _ports_given.extend(ports)
+            return first
 
 
 def _can_listen(port: int) -> bool:

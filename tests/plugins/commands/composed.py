@@ -13,8 +13,7 @@ from click.testing import CliRunner
 from cryptography import x509
 
 import trimaran
-from tests.plugins.commands.ports import free_ports
-from tests.servers import child_environment
+from tests.servers import child_environment, free_ports
 from trimaran_cli import main
 from trimaran_settings.keywords import resolve
 

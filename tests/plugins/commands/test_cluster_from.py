@@ -13,7 +13,7 @@ from types import SimpleNamespace
 import pytest
 
 from tests.plugins.commands.composed import as_root, cli, files, read_until, shell, started
-from tests.plugins.commands.ports import free_ports
+from tests.servers import free_ports
 from trimaran import ConfigError, open_node_blocking, open_store_blocking
 from trimaran_cli.deployment import seeding
 from trimaran_settings.keywords import resolve

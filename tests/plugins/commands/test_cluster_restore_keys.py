@@ -6,8 +6,8 @@ from pathlib import Path
 import pytest
 
 from tests.plugins.commands.composed import cli, files
-from tests.plugins.commands.ports import free_ports
 from tests.plugins.tasks.backup.live import archived, archiving
+from tests.servers import free_ports
 from trimaran import open_node_blocking
 from trimaran.hooks.loader import Plugins
 from trimaran.runtime.storage.stores import open_directory

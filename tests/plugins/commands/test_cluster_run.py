@@ -14,8 +14,7 @@ from urllib.request import urlopen
 import pytest
 
 from tests.plugins.commands.composed import DOCTOR, HEALTHY, as_root, read_until, shell, started
-from tests.plugins.commands.ports import free_ports
-from tests.servers import REPOSITORY, require_tool
+from tests.servers import REPOSITORY, free_ports, require_tool
 from tests.system.cluster.harness import wait_for
 from trimaran import errors, open_store_blocking
 

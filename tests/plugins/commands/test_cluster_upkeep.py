@@ -24,7 +24,7 @@ from tests.plugins.commands.composed import (
     startable,
 )
 from tests.plugins.commands.composed import prod as prod
-from tests.plugins.commands.ports import free_ports
+from tests.servers import free_ports
 from trimaran.disk.datadir import open_data_dir
 from trimaran.hooks.loader import Plugins
 from trimaran.hooks.transport import TransportError, TransportPlugin

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from tests.plugins.commands.ports import free_ports
+from tests.servers import free_ports
 from trimaran_cli import main
 
 

@@ -13,8 +13,7 @@ import pytest
 
 from tests.doc_examples import commands
 from tests.plugins.commands.composed import read_until, shell, started
-from tests.plugins.commands.ports import free_ports
-from tests.servers import REPOSITORY, child_environment
+from tests.servers import REPOSITORY, child_environment, free_ports
 
 pytestmark = pytest.mark.long
 RECOVERY = "disaster-recovery.md"

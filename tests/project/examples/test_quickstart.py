@@ -13,7 +13,6 @@ import pytest
 import trimaran
 from tests.plugins.client.host.shared.hosts import has_host, replace_host, until
 from tests.plugins.commands.composed import shell
-from tests.plugins.commands.ports import free_ports
 from tests.plugins.commands.s3_server import BUCKET, environment, seaweedfs
 from tests.project.examples.quickstart import (
     DJANGO_TEST,
@@ -28,6 +27,7 @@ from tests.project.examples.quickstart import (
     ready,
     serving,
 )
+from tests.servers import free_ports
 
 
 def test_page_shows_the_examples():

@@ -22,8 +22,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from tests.doc_examples import commands
-from tests.plugins.commands.ports import free_ports
-from tests.servers import REPOSITORY, child_environment, free_port
+from tests.servers import REPOSITORY, child_environment, free_port, free_ports
 from tests.system.cluster.harness import wait_for
 
 _STEP = re.compile(

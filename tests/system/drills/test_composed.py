@@ -11,9 +11,9 @@ import pytest
 
 import trimaran
 from tests.plugins.commands.composed import DOCTOR, HEALTHY, as_root, read_until, shell, started
-from tests.plugins.commands.ports import free_ports
 from tests.plugins.order.server import one_postgres
 from tests.seeds import fault_seed
+from tests.servers import free_ports
 from tests.system.cluster.harness import wait_for
 from trimaran import errors
 

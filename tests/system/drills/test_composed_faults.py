@@ -26,8 +26,7 @@ from tests.plugins.commands.composed import (
     startable,
     started,
 )
-from tests.plugins.commands.ports import free_ports
-from tests.servers import REPOSITORY
+from tests.servers import REPOSITORY, free_ports
 from trimaran import open_store_blocking
 from trimaran_cli import main
 

@@ -19,8 +19,7 @@ import trimaran
 from tests.compatibility.released.released_build import package_path, released_build
 from tests.plugins.client.host.shared.hosts import has_host, hosts, refusal, releases, replace_host, until
 from tests.plugins.commands.composed import read_until, shell, started
-from tests.plugins.commands.ports import free_ports
-from tests.servers import child_environment
+from tests.servers import child_environment, free_ports
 
 pytestmark = [pytest.mark.long, pytest.mark.cluster, pytest.mark.timeout(900)]
 

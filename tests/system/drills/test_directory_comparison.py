@@ -14,9 +14,8 @@ from click.testing import CliRunner
 import trimaran
 from tests.compatibility.released.released_build import package_path, released_build
 from tests.plugins.commands.composed import cli, files, read_until, shell, started
-from tests.plugins.commands.ports import free_ports
 from tests.plugins.order.server import one_postgres
-from tests.servers import require_tool
+from tests.servers import free_ports, require_tool
 from tests.system.cluster.harness import wait_for
 from trimaran_cli import main
 

@@ -17,9 +17,8 @@ import pytest
 import trimaran
 from tests.plugins.client.host.shared.hosts import has_host, hosts, until
 from tests.plugins.commands.composed import shell
-from tests.plugins.commands.ports import free_ports
 from tests.project.examples.quickstart import EXAMPLES, GROW, SERVERS, every_version, ready
-from tests.servers import child_environment, free_port
+from tests.servers import child_environment, free_port, free_ports
 
 pytestmark = [pytest.mark.long, pytest.mark.cluster, pytest.mark.timeout(600)]
 

@@ -11,9 +11,9 @@ import pytest
 import trimaran
 from tests.build import REPOSITORY
 from tests.plugins.commands.composed import DOCTOR, HEALTHY, as_root, files, read_until, shell, started
-from tests.plugins.commands.ports import free_ports
 from tests.plugins.order.server import one_postgres
 from tests.plugins.support.settings.sources import documented, write
+from tests.servers import free_ports
 from tests.system.cluster.harness import wait_for
 from tests.system.drills.world import steps
 

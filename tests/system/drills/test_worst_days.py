@@ -8,9 +8,9 @@ import pytest
 
 import trimaran
 from tests.plugins.commands.composed import as_root, cli, files, read_until, shell, started
-from tests.plugins.commands.ports import free_ports
 from tests.plugins.order.server import one_postgres
 from tests.plugins.tasks.backup.live import archived
+from tests.servers import free_ports
 
 pytestmark = [pytest.mark.long, pytest.mark.cluster, pytest.mark.timeout(600)]
 HOSTS = ["127.0.0.1", "127.0.0.2", "127.0.0.3"]

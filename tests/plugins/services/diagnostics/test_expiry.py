@@ -4,7 +4,7 @@ import pytest
 
 from tests.plugins.client.host.shared.hosts import until
 from tests.plugins.commands.composed import cli
-from tests.plugins.commands.ports import free_ports
+from tests.servers import free_ports
 from trimaran import open_node_blocking
 
 

@@ -5,8 +5,8 @@ import shutil
 import pytest
 
 from tests.plugins.commands.composed import as_root, read_until, shell, started
-from tests.plugins.commands.ports import free_ports
 from tests.plugins.support.ordered import on_lmdb
+from tests.servers import free_ports
 from tests.system.cluster.harness import wait_for
 from trimaran_testing import KernelContract, StateStoreContract, options_for
 

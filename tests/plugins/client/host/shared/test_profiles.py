@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from tests.plugins.commands.composed import cli, read_until, started
-from tests.plugins.commands.ports import free_ports
+from tests.servers import free_ports
 from trimaran import ConfigError, errors, open_store, open_store_blocking
 from trimaran_cli.deployment.contents import profile
 from trimaran_host.shared.plan import make_plan
