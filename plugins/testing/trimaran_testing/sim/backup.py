@@ -181,7 +181,7 @@ class Backup:
             raise Violation(EXACT, f"{target} restores a state that the cluster did not have at index {index}")
 
     def _keys_at(self, revision: int) -> list[bytes] | None:
-        """Return the encoded KeyValues at `revision`; None if no member has saved all revisions up to it yet."""
+        """Return the encoded KeyValues at `revision`; None if some revision up to it has not been observed."""
         records = sorted(
             (each for each in self._world.observer.stored if each.main <= revision), key=attrgetter("position")
         )

@@ -206,7 +206,6 @@ class Host:
             window.limit = weather.window_bytes
         self.observe(self.world.observer.started)
         node.at_turn_end(partial(self.observe, self.world.observer.turned))
-        node.at_turn_end(partial(self.observe, self.world.programs.turned))
 
     def observe(self, check: Callable[..., None], *args: Any) -> None:
         """Run a check from inside the node, which must not be able to catch its violation."""

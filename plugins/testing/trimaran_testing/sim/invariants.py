@@ -17,6 +17,7 @@ from trimaran.order import ConfState, Entry, Role
 from trimaran.raft.quorum import VoteResult, conf_vote
 from trimaran.state import meta
 from trimaran_testing.sim.alarms import AlarmCauses
+from trimaran_testing.sim.applied_records import AppliedRecords
 from trimaran_testing.sim.guard import DurableLog
 from trimaran_testing.sim.lease_deadlines import LeaseDeadlines
 from trimaran_testing.sim.lost_leader import LostLeaders
@@ -72,6 +73,7 @@ class InvariantObserver:
         # For each committed entry: the highest term of a member that first applied it or an earlier entry.
         self._seen_in: list[int] = []
         self._records: dict[tuple[int, int], Revision] = {}
+        self._applied_records = AppliedRecords()
         # By index and term: the term of the entry before it, if known, and the entry.
         self._written: dict[tuple[int, int], tuple[int | None, Entry]] = {}
 
@@ -149,6 +151,7 @@ class InvariantObserver:
     def turned(self, host: Host) -> None:
         """Called in each turn, before responses are sent."""
         member, world = host.member, self._world
+        self._applied_records.collect(host, member.store)
         if host.node.failed or host.is_repairing:
             return
         world.stalls.check_leases(host)
@@ -299,8 +302,8 @@ class InvariantObserver:
 
     @property
     def stored(self) -> list[Revision]:
-        """All records that any member has saved."""
-        return list(self._records.values())
+        """All records that any member has had, including those that a compaction removed before they were saved."""
+        return list((self._applied_records.by_position | self._records).values())
 
     def saved(self, host: Host, batch: WriteBatch) -> None:
         self._check_records(host, batch.revisions)

@@ -1,10 +1,12 @@
-"""A snapshot is archived only after a majority has confirmed the leader's state."""
+"""A snapshot is archived only after a majority has confirmed the leader's state, and a restore gives that state."""
 
 import pytest
 
 from trimaran.api.errors import ApiError
+from trimaran_client.requests import Delete, Put, Txn
 from trimaran_parts.upkeep import corruption
 from trimaran_testing.sim.plan_types import SHARED_LOG, Fault
+from trimaran_testing.sim.rpc import Compact
 from trimaran_testing.sim.script import scripted
 
 BACKUP = {"backup": True, "corrupt_check_time_s": 3600.0}
@@ -75,3 +77,14 @@ def test_snapshots_continue_while_the_cluster_serves_without_a_member(order, mem
         cluster.forget_events()
         cluster.put(b"k", b"v", leader)
         cluster.wait_for_event(leader, "backup_snapshot_saved")
+
+
+def test_restore_is_exact_after_a_compaction_drops_a_deletion_that_no_member_has_saved():
+    with scripted(members=1, **BACKUP) as cluster:
+        cluster.put(b"deleted", b"v")
+        cluster.run(seconds=5)
+        cluster.call(Txn((), (Put(b"kept", b"v"), Delete(b"deleted")), ()))
+        cluster.put(b"later", b"v")
+        cluster.call(Compact(cluster.leader().member.store.revision))
+        cluster.run(seconds=5)
+        cluster.world.backup.check_points()

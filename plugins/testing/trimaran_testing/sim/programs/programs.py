@@ -23,7 +23,7 @@ from trimaran_testing.sim.programs.faults import ProgramFaults
 from trimaran_testing.sim.programs.machine import Machine
 from trimaran_testing.sim.programs.plan import REMOTE, name_of
 from trimaran_testing.sim.programs.program import Program, Workload
-from trimaran_testing.sim.programs.truth import AppliedRecords, Truth
+from trimaran_testing.sim.programs.truth import Truth
 from trimaran_testing.sim.programs.workloads import WORKLOADS
 from trimaran_testing.sim.violation import Violation, unexpected_failure
 
@@ -62,7 +62,6 @@ class Programs:
         self.settled_revision = 0
         self._world = world
         self._revision = 1
-        self._applied = AppliedRecords()
         self._running: list[Program] = []
         self._is_closing = False
         self._shared: dict[Callable[[World], Any], Any] = {}
@@ -81,10 +80,6 @@ class Programs:
         hosts = [host for host in self._world.hosts if host.has_member]
         self._revision = max([self._revision, *(host.member.store.revision for host in hosts)])
         return self._revision
-
-    def turned(self, host: Host) -> None:
-        if self._installed is not None:
-            self._applied.collect(host, host.member.store)
 
     def shared(self, make: Callable[[World], T]) -> T:
         """The run's one instance of a record that several programs keep."""
@@ -190,7 +185,7 @@ class Programs:
 
     def truth(self) -> Truth:
         """The store's history so far."""
-        return Truth([*self._applied.by_position.values(), *self._world.observer.stored])
+        return Truth(self._world.observer.stored)
 
     def check_seen(self) -> None:
         truth = self.truth() if self.final_checks else Truth(())

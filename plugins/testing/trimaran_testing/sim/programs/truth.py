@@ -6,9 +6,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from itertools import groupby
 
 from trimaran.api import messages as pb
-from trimaran.mvcc.batch import WriteBatch
 from trimaran.mvcc.revision import Revision
-from trimaran.mvcc.store import Store
 
 #: By key, its newest record.
 Contents = Mapping[bytes, Revision]
@@ -26,24 +24,9 @@ def is_slice(part: list[bytes], whole: list[bytes]) -> bool:
     return any(part == whole[at : at + len(part)] for at in range(len(whole) + 1))
 
 
-class AppliedRecords:
-    """Collects records from the members' unsaved batches, because a compaction may remove one before it is ever saved."""
-
-    def __init__(self) -> None:
-        self.by_position: dict[tuple[int, int], Revision] = {}
-        self._seen: dict[object, tuple[int, WriteBatch]] = {}
-
-    def collect(self, host: object, store: Store) -> None:
-        """Call this after each turn. The batch of the turn before may have been taken for saving since."""
-        revision, batch = self._seen.get(host, (0, store.batch))
-        self._seen[host] = store.revision, store.batch
-        for record in (*batch.revisions, *store.batch.revisions) if store.revision != revision else ():
-            self.by_position.setdefault(record.position, record)
-
-
 class Truth:
     def __init__(self, records: Iterable[Revision]) -> None:
-        self._records = [record for _, record in sorted({each.position: each for each in records}.items())]
+        self._records = sorted(records, key=lambda record: record.position)
         self.revision = self._records[-1].main if self._records else 1
 
     def changes(self, prefix: bytes) -> list[Revision]:
