@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import os
 import weakref
-from contextlib import suppress
 from math import inf
 from typing import Final, NamedTuple
 
@@ -162,9 +161,8 @@ class Pool:
                 old.idle.clear()
             if not balancer.endpoints:  # the client is closing, and may wait for a host that waits for its connections
                 self.close()
-            elif channel is not None and channel.endpoint.path and not channel.endpoint.secure:
-                with suppress(OSError):  # the file was deleted
-                    self.route = _Route(channel, [], os.stat(channel.endpoint.path))
+            elif channel is not None and channel.socket_file is not None and not channel.endpoint.secure:
+                self.route = _Route(channel, [], channel.socket_file)
 
         balancer.on_change = update
         update()

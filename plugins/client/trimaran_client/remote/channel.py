@@ -6,6 +6,7 @@ gracefully, its running calls finish, and new calls use a new link. Knows nothin
 
 from __future__ import annotations
 
+import os
 import ssl
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
@@ -117,6 +118,8 @@ class Channel:
             with suppress(FileNotFoundError):  # the working directory was deleted
                 endpoint = replace(endpoint, path=str(Path(endpoint.path).absolute()))  # the program may change it
         self.endpoint = endpoint
+        #: The Unix socket's file as it was before `after_dial` accepted the current link, if there is one.
+        self.socket_file: os.stat_result | None = None
         self._dial_error: NotSent | None = None
         self.settings = settings
         self._tasks = tasks
@@ -366,6 +369,7 @@ class Channel:
         self._links[link] = None
         try:
             await link.ready.wait()
+            socket_file = _socket_file(self.endpoint)  # a later one may be that of a server which was never checked
             if self.settings.after_dial is not None and not link.lost:
                 self.settings.after_dial(self.endpoint)
         except BaseException:
@@ -373,6 +377,7 @@ class Channel:
             raise
         if link.lost:
             raise DialFailed(link.lost)
+        self.socket_file = socket_file
         return link
 
     async def _run(self, link: ServerLink) -> None:
@@ -491,6 +496,12 @@ class ChannelStream:
         if not call.ended:
             call.link.cancel(call)
             call.close()
+
+
+def _socket_file(endpoint: ServerEndpoint) -> os.stat_result | None:
+    with suppress(OSError):  # the file was deleted
+        return os.stat(endpoint.path) if endpoint.path else None
+    return None
 
 
 def _request_fields(settings: ChannelSettings) -> Fields:

@@ -246,7 +246,7 @@ class connect(Opening[RemoteClient]):  # noqa: N801  # used as a function: `asyn
         self._visits = Visits()
         self._caller = RemoteCaller(
             self._endpoints,
-            replace(self._settings, after_dial=self._visits.add),
+            replace(self._settings, after_dial=self._after_dial),
             ClientToken(*self._credentials),
             self._tasks,
             SYSTEM.random,
@@ -268,6 +268,9 @@ class connect(Opening[RemoteClient]):  # noqa: N801  # used as a function: `asyn
         if self._auto_sync_interval_s is not None:
             self._tasks.start_soon(_sync, client, self._auto_sync_interval_s)
         return client
+
+    def _after_dial(self, endpoint: ServerEndpoint) -> None:
+        self._visits.add(endpoint)
 
     async def __aexit__(self, *_: object) -> None:
         """An exception of the body is raised unchanged, not in a group, because no task in here ever raises."""

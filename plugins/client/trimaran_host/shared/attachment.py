@@ -125,6 +125,21 @@ class Attachment(Participant):
         if obstacle is not None:
             raise DialFailed(str(obstacle))
 
+    def after_dial(self, endpoint: ServerEndpoint) -> None:
+        """Raises DialFailed if the terms have changed since `before_dial` accepted them.
+
+        The dial may then have reached the next host, which must get no call until another dial has checked its terms.
+        """
+        if endpoint.path != str(self.run.socket):
+            return
+        try:
+            with self.run.explained():
+                running = self.run.read_terms()
+        except StartupError as error:
+            raise DialFailed(str(error)) from error
+        if running != self._accepted:
+            raise DialFailed("its host was replaced while the client was connecting")
+
     async def apply_pending(self) -> None:
         """Start a successor whenever its terms are due. Runs until it is cancelled."""
         while True:

@@ -18,7 +18,7 @@ from trimaran_client.durations import seconds
 from trimaran_client.log_relay import LOG
 from trimaran_client.loop_clock import keep_loop_running
 from trimaran_client.remote.connecting import RemoteClient, connect
-from trimaran_client.remote.endpoint import parse_endpoint
+from trimaran_client.remote.endpoint import ServerEndpoint, parse_endpoint
 from trimaran_client.timeouts import GRACE_S, TIMEOUT_S
 from trimaran_host.shared import profile
 from trimaran_host.shared.attachment import Attachment
@@ -134,6 +134,10 @@ class _SharedStore(connect):
         ):  # the host must check those
             self._caller.tasks.start_soon(cache_reads, self._caller, self._run, file)
         return client
+
+    def _after_dial(self, endpoint: ServerEndpoint) -> None:
+        self._attachment.after_dial(endpoint)
+        super()._after_dial(endpoint)
 
     async def __aexit__(self, *_: object) -> None:
         try:

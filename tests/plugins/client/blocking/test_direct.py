@@ -15,6 +15,7 @@ from tests.plugins.client.ends import SOON_S
 from tests.plugins.client.host.shared.hosts import hosts
 from trimaran import errors
 from trimaran_client.blocking.pool import CONNECTIONS_MAX
+from trimaran_client.remote.visits import Visits
 
 
 @pytest.fixture(scope="module")
@@ -52,6 +53,19 @@ def test_newer_socket_with_the_same_inode_is_not_used(directory):
         os.utime(route.channel.endpoint.path, ns=(0, route.file.st_mtime_ns + 10**9))
         assert client.get("missing") is None
         assert not route.idle
+
+
+def test_socket_that_appears_just_after_the_check_of_a_dial_is_not_used(directory, monkeypatch):
+    def add_and_replace_socket(visits, endpoint):
+        add(visits, endpoint)
+        os.utime(endpoint.path, ns=(0, os.stat(endpoint.path).st_mtime_ns + 10**9))
+
+    add = Visits.add
+    monkeypatch.setattr(Visits, "add", add_and_replace_socket)
+    with trimaran.connect_blocking(str(directory)) as client:
+        until(lambda: pool_of(client).route)
+        assert client.get("missing") is None
+        assert not pool_of(client).route.idle
 
 
 def test_calls_of_any_size_and_their_errors_need_no_task(directory, monkeypatch):

@@ -4,7 +4,9 @@ import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
+from threading import Event
 
+import anyio
 import pytest
 
 from tests.plugins.client.embedded.programs import DEADLINE_S
@@ -12,6 +14,7 @@ from tests.plugins.client.host.shared.hosts import counting, has_host, has_limit
 from tests.plugins.order.server import one_postgres
 from tests.servers import child_environment, free_port, running, trimaran
 from trimaran import StartupError, StoreConflictError, connect_blocking, errors, open_store_blocking
+from trimaran_client.remote import channel
 
 
 def test_line_connects_to_a_server_and_never_replaces_it(tmp_path, caplog):
@@ -58,6 +61,28 @@ def test_settings_are_not_dropped_when_a_server_restarts(tmp_path, caplog):
             until(lambda: "max_txn_ops is the default there" in caplog.text)
     (data / "trimaran.run/terms").unlink()
     open_store_blocking(data).close()
+
+
+def test_server_that_starts_during_a_dial_is_checked_before_it_gets_a_call(tmp_path, monkeypatch):
+    async def late_dial(*arguments):
+        is_dialling.set()
+        await anyio.to_thread.run_sync(has_restarted.wait, DEADLINE_S)
+        return await dial(*arguments)
+
+    data, policy = tmp_path / "data", tmp_path / "policy.toml"
+    policy.write_text("[roles.all]\nembedded = true\nadmin = true")
+    guarded = {"authorization": "policy", "policy_file": policy}
+    dial, is_dialling, has_restarted = channel.dial, Event(), Event()
+    with running(trimaran(tmp_path, "--authorization=policy", f"--policy-file={policy}")) as server:
+        monkeypatch.setattr(channel, "dial", late_dial)
+        with open_store_blocking(data, client_options={"dial_timeout_s": 3}, **guarded) as store:
+            assert is_dialling.wait(DEADLINE_S)
+            server.stop()
+            del server.command[-2:]
+            server.start()
+            has_restarted.set()
+            with pytest.raises(errors.NotSent, match="authorization is the default there and 'policy' here"):
+                store.put("k", b"v")
 
 
 def check_reload(old, location, **settings):
