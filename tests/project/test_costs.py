@@ -16,7 +16,7 @@ pytestmark = [pytest.mark.long, pytest.mark.skipif(sys.platform != "linux", reas
 #: Each sample uses this much CPU time by its own clock, so the test does not depend on the machine's speed.
 WORK_S = 0.3
 SAMPLES = f"""
-import subprocess, sys
+import os, subprocess, sys
 import pytest
 
 WORK = "import time\\nwhile time.process_time() < {WORK_S}: pass\\n"
@@ -25,8 +25,11 @@ def test_child():
     subprocess.run([sys.executable, "-c", WORK], check=True)
 
 def test_orphan():
-    # This returns when the orphan has closed the pipe by exiting.
-    subprocess.run([sys.executable, "-c", "import os; os.fork() and os._exit(0); os.setsid()\\n" + WORK], capture_output=True)
+    orphan = "import os; os.fork() and os._exit(0); os.setsid(); print(os.getpid())\\n"
+    pid = int(subprocess.check_output([sys.executable, "-c", orphan + WORK]))
+    # A process that is reaped during a measurement is charged to the next case.
+    while os.path.exists(f"/proc/{{pid}}"):
+        os.sched_yield()
 
 @pytest.fixture(scope="session")
 def server():
