@@ -16,7 +16,7 @@ pytestmark = [pytest.mark.long, pytest.mark.skipif(sys.platform != "linux", reas
 #: Each sample uses this much CPU time by its own clock, so the test does not depend on the machine's speed.
 WORK_S = 0.3
 SAMPLES = f"""
-import os, subprocess, sys
+import os, subprocess, sys, time
 import pytest
 
 WORK = "import time\\nwhile time.process_time() < {WORK_S}: pass\\n"
@@ -28,8 +28,10 @@ def test_orphan():
     orphan = "import os; os.fork() and os._exit(0); os.setsid(); print(os.getpid())\\n"
     pid = int(subprocess.check_output([sys.executable, "-c", orphan + WORK]))
     # A process that is reaped during a measurement is charged to the next case.
+    deadline = time.monotonic() + 60
     while os.path.exists(f"/proc/{{pid}}"):
-        os.sched_yield()
+        assert time.monotonic() < deadline, "the orphan was not reaped"
+        time.sleep(0.01)
 
 @pytest.fixture(scope="session")
 def server():
