@@ -318,7 +318,9 @@ def test_comparison_may_hold_any_text() -> None:
 
 @pytest.mark.parametrize("kind", [etcd, trimaran_server], ids=["etcd", "trimaran"])
 def test_alarms_are_listed_and_disarmed_as_by_etcdctl(kind: Callable[..., Server], tmp_path: Path) -> None:
-    with running(kind(tmp_path / "full", "--quota-backend-bytes", "400000")) as server:
+    # etcd updates its size only when it commits a batch, which by default may be after all of these writes.
+    batching = ["--backend-batch-limit", "1"] if kind is etcd else []
+    with running(kind(tmp_path / "full", "--quota-backend-bytes", "400000", *batching)) as server:
         outcome = trimaran(server, "put", "k", stdin="v" * 100_000)
         for n in range(20):
             if outcome.code:

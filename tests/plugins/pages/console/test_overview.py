@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 import urllib.error
 import urllib.request
@@ -90,7 +91,11 @@ def test_the_root_redirects_browsers_but_not_programs(member: Server, open_page:
 
 
 def test_charts_show_requests_from_before_the_page_opened(member: Server, gateway: Gateway, open_page: Opener) -> None:
-    wait_for("a reading", lambda: gateway.call("services/trimaran.Console/Trends")["json"] != "[]" or None)
+    def has_earlier_reading() -> bool:
+        readings = json.loads(gateway.call("services/trimaran.Console/Trends")["json"])
+        return any(each["age_s"] > 1 for each in readings)  # the page skips one that is too recent for a rate
+
+    wait_for("an earlier reading", lambda: has_earlier_reading() or None)
     gateway.put(b"k", b"v")
     page = open_page(member.url)
     page.until_text("1 key at revision")
