@@ -22,6 +22,7 @@ RELEASES = [
     "150a9ec",
     "74990f9",
     "f73f774",
+    "35e2a42",
 ]
 #: The releases before 0.6 had no periodic or delayed jobs.
 WITHOUT_SHARED_SAMPLE = RELEASES[: RELEASES.index("2e27791") + 1]
