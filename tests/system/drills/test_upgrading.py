@@ -118,8 +118,8 @@ def test_three_members_upgrade_and_downgrade_under_load_without_data_loss(world:
     assert "Traceback" not in world.journals()
 
 
-@pytest.mark.parametrize("release", ["74990f9"])
-def test_release_with_the_same_cluster_version_needs_no_downgrade_command(world: World) -> None:
+@pytest.mark.parametrize(("release", "older"), [("74990f9", "0.6.1"), ("f73f774", "0.7.0")])
+def test_release_with_the_same_cluster_version_needs_no_downgrade_command(world: World, older: str) -> None:
     def install(package: str) -> None:
         world.run(PAGE, "upgrade", lambda block: re.sub(r"trimaran-[\d.]+", package, block))
 
@@ -129,7 +129,7 @@ def test_release_with_the_same_cluster_version_needs_no_downgrade_command(world:
         load.progress()
         write_with_ttls(client, "before")
         _one_goes_up_and_back(world, load, NEWER)
-        for package, version in (("trimaran-0.4.0", trimaran.__version__), ("trimaran-0.2.0", "0.6.1")):
+        for package, version in (("trimaran-0.4.0", trimaran.__version__), ("trimaran-0.2.0", older)):
             install(package)
             assert {release_of(world, host) for host in THREE} == {version}
             load.progress()
