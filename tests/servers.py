@@ -266,6 +266,11 @@ def running(server: Server) -> Iterator[Server]:
         server.stop()
 
 
+#: Flags for a test that fills etcd's quota. etcd updates its size only when it commits a batch, which by default may be
+#: after all of the test's writes.
+ETCD_COMMIT_EVERY_WRITE = ("--backend-batch-limit", "1")
+
+
 def etcd(directory: Path, *flags: str, program: str | None = None) -> Server:
     """Describe a real etcd (not started). `program` overrides the etcd on the PATH."""
     url, peer = f"http://127.0.0.1:{free_port()}", f"http://127.0.0.1:{free_port()}"

@@ -49,8 +49,7 @@ class OwnEnd:
             return
         flags = ["--quota-backend-bytes", str(quota_bytes)] if quota_bytes else []
         if quota_bytes and self.is_etcd:
-            # etcd updates its size only when it commits a batch, which by default may be after all of a test's writes.
-            flags += ["--backend-batch-limit", "1"]
+            flags += servers.ETCD_COMMIT_EVERY_WRITE
         describe = servers.etcd if self.is_etcd else servers.trimaran
         # Blocking calls are fine here: no other task has to run meanwhile.
         with servers.running(describe(self.folder, *flags)) as server:

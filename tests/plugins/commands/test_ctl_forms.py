@@ -16,7 +16,7 @@ from click.shell_completion import ShellComplete
 from click.testing import CliRunner
 
 from tests.plugins.commands.ctl import etcdctl, trimaran
-from tests.servers import Server, etcd, running
+from tests.servers import ETCD_COMMIT_EVERY_WRITE, Server, etcd, running
 from tests.servers import trimaran as trimaran_server
 from trimaran.api import messages as pb
 from trimaran_cli import main
@@ -318,8 +318,7 @@ def test_comparison_may_hold_any_text() -> None:
 
 @pytest.mark.parametrize("kind", [etcd, trimaran_server], ids=["etcd", "trimaran"])
 def test_alarms_are_listed_and_disarmed_as_by_etcdctl(kind: Callable[..., Server], tmp_path: Path) -> None:
-    # etcd updates its size only when it commits a batch, which by default may be after all of these writes.
-    batching = ["--backend-batch-limit", "1"] if kind is etcd else []
+    batching = ETCD_COMMIT_EVERY_WRITE if kind is etcd else ()
     with running(kind(tmp_path / "full", "--quota-backend-bytes", "400000", *batching)) as server:
         outcome = trimaran(server, "put", "k", stdin="v" * 100_000)
         for n in range(20):

@@ -45,7 +45,7 @@ def test_request_latency_is_shown_with_the_default_metrics(member: Server, gatew
         gateway.get(b"k")
         return bool(re.search(r"reads p99 [\d.]+ m?s.*writes p99 [\d.]+ m?s", page.run(CHARTS).get("Latency", "")))
 
-    wait_for("the latency of reads and writes", lambda: shows_both() or None)
+    wait_for("the latency of reads and writes", shows_both)
 
 
 def test_readings_are_kept_while_another_view_is_shown(member: Server, open_page: Opener) -> None:
@@ -95,7 +95,7 @@ def test_charts_show_requests_from_before_the_page_opened(member: Server, gatewa
         readings = json.loads(gateway.call("services/trimaran.Console/Trends")["json"])
         return any(each["age_s"] > 1 for each in readings)  # the page skips one that is too recent for a rate
 
-    wait_for("an earlier reading", lambda: has_earlier_reading() or None)
+    wait_for("an earlier reading", has_earlier_reading)
     gateway.put(b"k", b"v")
     page = open_page(member.url)
     page.until_text("1 key at revision")
