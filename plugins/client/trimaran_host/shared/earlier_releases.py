@@ -15,7 +15,13 @@ from typing import Any, Final
 #: The version in every launch request, and in the outer fields of `terms`. Release 0.5 accepts no other.
 PROTOCOL: Final = "0.5.0"
 #: The releases to which a host hands its store back, and their cluster versions.
-CLUSTER_VERSIONS: Final = {PROTOCOL: (3, 7, 5), "0.6.0": (3, 7, 6), "0.6.1": (3, 7, 6), "0.7.0": (3, 7, 6)}
+CLUSTER_VERSIONS: Final = {
+    PROTOCOL: (3, 7, 5),
+    "0.6.0": (3, 7, 6),
+    "0.6.1": (3, 7, 6),
+    "0.7.0": (3, 7, 6),
+    "0.8.0": (3, 7, 6),
+}
 #: The digest of all clients of 0.5. They depend on whichever settings are in force.
 NO_DIGEST: Final = ""
 _NEW_IN_0_6: Final = ("log_level", "log_outputs", "log_format", "the code of the plugins")
