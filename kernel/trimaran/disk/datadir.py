@@ -20,7 +20,7 @@ from types import TracebackType
 
 from trimaran.disk.directory_id import ID_LINE, checked_id, new_directory_id
 from trimaran.disk.forks import release_in_children
-from trimaran.disk.fsync import fsync_dir, fsync_file, replace_file  # noqa: F401 - 0.1.0 offered `fsync_file` here
+from trimaran.disk.fsync import fsync_dir, replace_file
 from trimaran.disk.listing import is_system_file, names_in
 from trimaran.hooks.storage import StorageError, StorageForeignError, StorageLockedError
 from trimaran.platforms import fcntl

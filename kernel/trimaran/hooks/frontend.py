@@ -31,18 +31,12 @@ from trimaran.metrics.family import Family
 FRONTEND_API_VERSION = 1
 
 
-#: The name in earlier releases.
-Journeys = RequestTraces
-
-
 class FrontendError(StartupError):
     """A frontend cannot serve with its settings. The text names the address, the reason and the next step."""
 
 
 #: Settings that contain a password. Their values are hidden when a configuration or a command line is shown.
 SECRET_SETTINGS = ("discovery-password", "discovery-user", "order-option", "plugin-option")
-#: The same for the options of plugins, in whichever table.
-SECRET_OPTIONS = ("dsn", "password", "secret")
 
 
 class Condition(NamedTuple):

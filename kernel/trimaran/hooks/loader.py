@@ -58,9 +58,6 @@ KINDS: Final[Sequence[PluginKind]] = (
     COMMANDS,
 )
 
-#: The name in earlier releases.
-Kind = PluginKind
-
 
 class Plugins(Loader):
     """The plugins of one node."""

@@ -237,10 +237,6 @@ class PendingCall(Protocol):
         ...
 
 
-#: The name in earlier releases.
-Asked = PendingCall
-
-
 @runtime_checkable
 class AskableLog(SharedLog, Protocol):
     """Optional non-blocking forms of `append` and `read`, for a log on a server. They save the cost of a thread switch.

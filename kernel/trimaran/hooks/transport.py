@@ -166,10 +166,6 @@ class PeerTlsFiles:
     self_signed: bool = False
 
 
-#: The name in earlier releases.
-Known = KnownPeer
-
-
 @dataclass(frozen=True, slots=True)
 class TransportOptions:
     """The kernel's settings for a transport. `options` is the plugin's own table, as an `options_type` object.

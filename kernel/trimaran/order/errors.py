@@ -10,10 +10,6 @@ class OrderError(Exception):
     """Base class of errors for input that can occur in normal operation."""
 
 
-#: Its name in earlier releases.
-RaftError = OrderError
-
-
 class ProposalDropped(OrderError):
     """The proposal was not appended, and never will be. Try again, possibly on another member."""
 

@@ -13,7 +13,6 @@ from trimaran.order.errors import (
     OrderError,
     ProposalDropped,
     ProtocolError,
-    RaftError,
     TransferRefused,
 )
 from trimaran.order.ready import CoreStatus, ProgressState, ProgressStatus, Ready
@@ -53,7 +52,6 @@ __all__ = [
     "ProposalDropped",
     "ProtocolError",
     "Raft",
-    "RaftError",
     "Randomness",
     "ReadState",
     "Ready",

@@ -49,7 +49,7 @@ from trimaran.runtime.base.host import TrioHost
 from trimaran.runtime.base.waiting import run_steps, wait_for
 from trimaran.runtime.cluster.engine import Engine, Recovery, Resources
 from trimaran.runtime.cluster.start import ConsensusEngine
-from trimaran.runtime.failure import Failures, NodeError, NodeRemovedError
+from trimaran.runtime.failure import Failures
 from trimaran.runtime.hosting.auth import OpenedPlugins, make_providers, open_plugins
 from trimaran.runtime.hosting.policy import Policies, open_policies
 from trimaran.runtime.interface import NodeStatus, Timers
@@ -390,8 +390,6 @@ class Node(Failures):
         while is_promoted_soon and self.member.is_learner:  # noqa: ASYNC110 - once per join
             await trio.sleep(self.config.heartbeat_interval_s)
 
-    lead = publish  # the name in earlier releases
-
     async def _last_published(self) -> MemberInfo | None:
         """What a lone member last published. Waits for the log's replay: after a crash, it may exist only there."""
         member = self.member
@@ -574,6 +572,3 @@ def _only(group: BaseExceptionGroup[BaseException]) -> BaseException:
     while isinstance(error, BaseExceptionGroup) and len(error.exceptions) == 1:
         error = error.exceptions[0]
     return error
-
-
-__all__ = ["Node", "NodeError", "NodeRemovedError", "open_node"]

@@ -20,7 +20,6 @@ from trimaran.api import errors
 from trimaran.api import messages as pb
 from trimaran_client import wire
 from trimaran_client.durations import seconds
-from trimaran_client.log_relay import LOG
 from trimaran_client.requests import Delete, Get, Op, Put, Txn, WatchFrom, checked_lease
 from trimaran_client.values import (
     DeleteResult,
@@ -340,10 +339,6 @@ class ServiceCalls:
 
 
 def _checked_ttl(ttl_s: object) -> int:
-    """Raises TypeError, but not for None: a lock or session of an earlier release worked with that."""
-    if ttl_s is None:
-        LOG.warning("ttl_s=None gives the shortest lease, not a lasting one: pass a number of seconds")
-        return 0
     if isinstance(ttl_s, int | SupportsIndex) or (isinstance(ttl_s, float) and ttl_s.is_integer()):
         return int(ttl_s)
     raise TypeError(f"ttl_s must be a whole number of seconds, got {ttl_s!r}")

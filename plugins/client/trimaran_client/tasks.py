@@ -107,9 +107,6 @@ class Tasks:
     async def __aexit__(self, *_: object) -> None:
         await self.close()
 
-    async def open(self) -> None:
-        """Does nothing. Kept for programs written for earlier releases."""
-
     def start_soon(self, task: Callable[..., Coroutine[Any, Any, Any]], /, *args: Any) -> None:
         """Start a task without context variables: the caller's context, such as a request, may end first."""
         if self._closing and not self._running:

@@ -6,7 +6,7 @@ import os
 from collections.abc import Mapping
 from dataclasses import replace
 from pathlib import Path
-from typing import Any, Final
+from typing import Any
 
 from trimaran.api.learner_policy import LearnerMode, LearnerPolicy
 from trimaran.node import DEFAULT_PEER_URL, AutoCompactionMode, ConfigError, NodeConfig
@@ -24,9 +24,6 @@ from trimaran_settings.syntax import DIRECTORY, MILLISECONDS, parse_retention
 from trimaran_settings.targets import DEFAULTS, Field, Option
 from trimaran_support.locations import expand_home, unexpanded_variable
 
-#: The settings from which the field `learner_policy` is computed.
-LEARNER_SETTINGS: Final = ("learner_mode", "learner_promote_lag", "learner_promote_wait")
-
 
 def complete(given: Mapping[str, Any]) -> dict[str, Any]:
     """The parsed value of every setting, with defaults for those that are missing or None. Raises ConfigError."""
@@ -43,21 +40,20 @@ def complete(given: Mapping[str, Any]) -> dict[str, Any]:
 def node_config(
     plugin_options: PluginOptions,
     flags: Mapping[str, Any],
-    overrides: Mapping[str, Any] | None = None,
     default_peer_urls: tuple[str, ...] = (DEFAULT_PEER_URL,),
 ) -> NodeConfig:
-    """Build a NodeConfig from `flags` (settings by keyword) and `overrides` (its fields). Raises ConfigError.
+    """Build a NodeConfig from `flags` (settings by keyword). Raises ConfigError.
 
     The member listens on `default_peer_urls` if the settings name no peer URLs for it.
     """
     values = complete(flags)
     _check_paths(values)
     arguments = _fields(values | _computed(values, default_peer_urls))
-    arguments["learner_policy"] = _learner_policy(*(values[name] for name in LEARNER_SETTINGS))
+    arguments["learner_policy"] = _learner_policy(values)
     arguments["keeps_history"] = arguments.get("auto_compaction_retention") == 0
     arguments["keeps_alarm"] = arguments.get("auto_disarm_nospace") is False
     arguments["plugin_options"] = _all_plugin_options(checked_tables(plugin_options), values)
-    config = NodeConfig(**(arguments | dict(overrides or {})))
+    config = NodeConfig(**arguments)
     _check_backup(values, config)
     return _with_homes_expanded(config)
 
@@ -155,11 +151,11 @@ def _retention(value: str | float | None, mode: str) -> float | None:
         raise ConfigError(f"--auto-compaction-retention: {error}") from error
 
 
-def _learner_policy(mode_name: str, lag: int, wait_s: float) -> LearnerPolicy:
-    mode = LearnerMode[mode_name.upper().replace("-", "_")]
+def _learner_policy(values: Mapping[str, Any]) -> LearnerPolicy:
+    mode = LearnerMode[values["learner_mode"].upper().replace("-", "_")]
     if mode in (LearnerMode.MANUAL, LearnerMode.READ_ONLY):
         return LearnerPolicy(mode)
-    return LearnerPolicy(mode, lag, round(wait_s * 1000))
+    return LearnerPolicy(mode, values["learner_promote_lag"], round(values["learner_promote_wait"] * 1000))
 
 
 def _all_plugin_options(options: PluginOptions, values: Mapping[str, Any]) -> PluginOptions:

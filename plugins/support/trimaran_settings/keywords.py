@@ -3,23 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from datetime import timedelta
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Any, NamedTuple
 
 from trimaran.node import ConfigError, NodeConfig
-from trimaran_settings.build import LEARNER_SETTINGS, complete, node_config
+from trimaran_settings.build import complete, node_config
 from trimaran_settings.config_file import ConfigFile, ConfigFileError, read_config_file
 from trimaran_settings.doubts import doubts
 from trimaran_settings.model import PYTHON_ONLY, SETTINGS
 from trimaran_settings.plugin_files import identified
 from trimaran_settings.plugin_options import checked_tables, overlaid
 from trimaran_settings.syntax import suggestion
-from trimaran_settings.targets import Field
 from trimaran_support.locations import expand_home
-
-#: Keywords that are fields of NodeConfig.
-_FIELD_KEYWORDS: Final = sorted(PYTHON_ONLY - {"config_file", "plugin_options"})
 
 
 class Resolved(NamedTuple):
@@ -54,7 +49,7 @@ def _merged(keywords: Mapping[str, Any]) -> tuple[dict[str, Any], ConfigFile]:
             raise ConfigError(str(error)) from error
     else:
         file = ConfigFile(Path())
-        given.setdefault("data_dir", "default.trimaran")  # whatever its name, as in earlier releases
+        given.setdefault("data_dir", "default.trimaran")  # whatever its name: existing stores are there
     given["plugin_options"] = overlaid(file.plugin_options, checked_tables(given.get("plugin_options", {})))
     return given, file
 
@@ -68,25 +63,9 @@ def resolve(keywords: Mapping[str, Any], *, may_name_code: bool = True) -> Resol
     check_names(keywords)
     given, file = _merged(keywords)
     given = identified(given) if may_name_code else given
-    overrides = {field: _field_value(field, given[field]) for field in _FIELD_KEYWORDS if field in given}
-    for field in overrides:
-        # An object must not silently replace several settings of the file, such as those that require certificates.
-        others = keywords if field.endswith("_s") else given
-        if both := [name for name in _settings_of(field) if others.get(name) is not None]:
-            raise ConfigError(f"{field} and {both[0]} set the same thing: use only {both[0]}")
     values = complete({"listen_client_urls": (), **given})
-    config = node_config(given["plugin_options"], values, overrides, default_peer_urls=())
+    config = node_config(given["plugin_options"], values, default_peer_urls=())
     return Resolved(config, values, file.ignored(), tuple(doubts(values, file, keywords, config)))
-
-
-def _field_value(field: str, value: Any) -> Any:
-    return value.total_seconds() if field.endswith("_s") and isinstance(value, timedelta) else value
-
-
-def _settings_of(field: str) -> list[str]:
-    if field == "learner_policy":
-        return list(LEARNER_SETTINGS)
-    return [name for name, _, _, target in SETTINGS.values() if isinstance(target, Field) and target.name == field]
 
 
 def unitless_retention(values: Mapping[str, Any]) -> str | None:

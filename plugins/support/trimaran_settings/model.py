@@ -12,9 +12,9 @@ from os import PathLike
 from types import ModuleType
 from typing import Annotated, Any, Final, NamedTuple, TypedDict, TypeVar
 
-from trimaran.api.learner_policy import LearnerMode, LearnerPolicy
+from trimaran.api.learner_policy import LearnerMode
 from trimaran.hooks.auth import AuthPlugin
-from trimaran.hooks.frontend import FrontendPlugin, TlsFiles
+from trimaran.hooks.frontend import FrontendPlugin
 from trimaran.hooks.order import OrderPlugin
 from trimaran.hooks.pages import PagesPlugin
 from trimaran.hooks.policy import (
@@ -31,7 +31,7 @@ from trimaran.hooks.policy import (
 from trimaran.hooks.services import ServicesPlugin
 from trimaran.hooks.storage import StoragePlugin
 from trimaran.hooks.tasks import Task, TaskFunction, TaskPlugin
-from trimaran.hooks.transport import PeerTlsFiles, TransportPlugin
+from trimaran.hooks.transport import TransportPlugin
 from trimaran.hooks.wrapper import WrapperPlugin
 from trimaran.node import AutoCompactionMode
 from trimaran_settings import syntax
@@ -101,18 +101,10 @@ class Help(NamedTuple):
 
 
 class _PythonOnly(TypedDict, total=False):
-    """Keywords that are not settings of their own. From `client_tls` on, they are earlier names for some."""
+    """Keywords that are not settings of their own."""
 
     config_file: str | PathLike[str] | None
     plugin_options: PluginOptions | None
-    client_tls: TlsFiles | None
-    peer_tls: PeerTlsFiles | None
-    learner_policy: LearnerPolicy | None
-    heartbeat_interval_s: float | timedelta | None
-    election_timeout_s: float | timedelta | None
-    watch_progress_notify_interval_s: float | timedelta | None
-    corrupt_check_time_s: float | timedelta | None
-    auth_token_ttl_s: float | timedelta | None
 
 
 class NodeSettings(_PythonOnly, total=False):

@@ -8,7 +8,6 @@ from __future__ import annotations
 import os
 from collections.abc import Mapping
 from contextlib import suppress
-from dataclasses import fields, replace
 from functools import partial, reduce
 from pathlib import Path
 from typing import Any, Final
@@ -46,9 +45,6 @@ def with_absolute_paths(given: Mapping[str, Any], config: NodeConfig) -> dict[st
             found[name] = _absolute(values[name])
         elif name in _LISTEN_URLS:
             found[name] = _sockets(values[name])
-    for name in given.keys() & {"client_tls", "peer_tls"}:
-        files = [each.name for each in fields(given[name]) if each.name.endswith("_file")]
-        found[name] = replace(given[name], **{file: _absolute(getattr(given[name], file)) for file in files})
     if outputs := values["log_outputs"]:
         names = map(str.strip, outputs.split(","))
         found["log_outputs"] = ",".join(each if each in _STREAMS else _absolute(each) for each in names)

@@ -286,7 +286,3 @@ async def read_socket(sock: trio.socket.SocketType) -> bytes:
 
 def _reason(error: BaseException) -> str:
     return str(error.__cause__ or error) or type(error).__name__
-
-
-#: The name in earlier releases.
-VisitorLeft = HttpRequestServed

@@ -404,7 +404,3 @@ def _prepare_accepted(sock: trio.socket.SocketType) -> None:
 def _set_user_timeout(sock: trio.socket.SocketType) -> None:
     if sock.family != socket.AF_UNIX and hasattr(socket, "TCP_USER_TIMEOUT"):
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, _USER_TIMEOUT_MS)
-
-
-#: The name in earlier releases.
-VisitorLeft = HttpRequestServed

@@ -21,7 +21,7 @@ from trimaran.hooks.log import Logger
 from trimaran.hooks.transport import TransportError
 from trimaran_support.certificate_names import names_of
 from trimaran_support.tls_files import TlsFileError as TlsFileError
-from trimaran_support.tls_files import TlsPipe, load_certificate, read_file, require_verified_chains
+from trimaran_support.tls_files import TlsPipe, read_file, require_verified_chains
 from trimaran_support.tls_files import load_authorities as load_authorities
 
 if TYPE_CHECKING:
@@ -107,11 +107,6 @@ def _stamp(path: str) -> tuple[int, ...] | None:
     except OSError:
         return None
     return status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns
-
-
-def load_pair(context: ssl.SSLContext, prefix: str, cert_file: str, key_file: str) -> None:
-    """Load `--<prefix>cert-file` and its key. Raises TlsFileError."""
-    load_certificate(context, (f"--{prefix}cert-file", f"--{prefix}key-file"), cert_file, key_file)
 
 
 def warn_if_outside_validity(flag: str, path: str, log: Logger) -> None:
@@ -275,7 +270,3 @@ def refusal(
         allowed = f"--{side}-cert-allowed-hostname is {','.join(allowed_hostnames)!r}"
         return f"its certificate is for {names}, but {allowed}"
     return ""
-
-
-#: The name in earlier releases.
-warn_of_dates = warn_if_outside_validity

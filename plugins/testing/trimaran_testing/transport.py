@@ -497,10 +497,6 @@ async def _stuff(link: Link, messages: Sequence[bytes], nursery: trio.Nursery) -
     return lambda: taken
 
 
-#: The old name, from before there were other transports.
-TransportContract = PeerTransportContract
-
-
 def _listen(members: Members, emit: Callable[[str], None]) -> None:
     async def main() -> None:
         transport = members.plugin.open(members.first)

@@ -17,7 +17,7 @@ from trimaran.mvcc.revision import Revision
 from trimaran.mvcc.store import KeyValueHash
 from trimaran.state.entry import Kind
 from trimaran.state.version import Version
-from trimaran_parts.upkeep.corruption import UNREACHABLE_S, Comparison, Outvoted, dissenters
+from trimaran_parts.upkeep.corruption import UNREACHABLE_S, Comparison, Outvoted
 from trimaran_parts.upkeep.verdict import Fingerprint, conclude, decode_fingerprint
 
 ALARM = "/etcdserverpb.Maintenance/Alarm"
@@ -45,7 +45,8 @@ def test_members_that_differ_from_the_majority_are_reported(
     hashes: dict[int, KeyValueHash], corrupt: tuple[int, ...]
 ) -> None:
     """Without a majority no member is blamed; only hashes of the same compaction revision count."""
-    assert dissenters(hashes, own=1) == corrupt
+    fingerprints = {member: Fingerprint(0, (each.compact_revision, each.hash)) for member, each in hashes.items()}
+    assert conclude(0, fingerprints, hashes, hashes).corrupt == corrupt
 
 
 def compare(cluster: PlainCluster, peer: PlainPeer, within_s: float = 10.0) -> Comparison:

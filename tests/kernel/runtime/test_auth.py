@@ -402,7 +402,7 @@ def test_the_options_of_the_flag_win_over_those_of_the_file(tmp_path: Path) -> N
         return NoTokens()
 
     plugin = AuthPlugin("mine", "", open_tokens=keep)
-    opened(data_dir=tmp_path, auth_token=plugin, auth_token_ttl_s=7.0)
+    opened(data_dir=tmp_path, auth_token=plugin, auth_token_ttl=7)
     assert given[0].token_ttl_s == 7.0
     assert given[0].data_dir == tmp_path
     with pytest.raises(PluginError, match="sign_method is 'none'"):

@@ -18,7 +18,8 @@ from trimaran.hooks.storage import StorageOptions
 from trimaran.hooks.wrapper import Wrapper, WrapperPlugin
 from trimaran.mvcc.batch import WriteBatch
 from trimaran.runtime.base.system import SYSTEM, System
-from trimaran.runtime.node import NodeError, open_node
+from trimaran.runtime.failure import NodeError
+from trimaran.runtime.node import open_node
 from trimaran.runtime.storage.spool import IncomingFile, Spool
 from trimaran.runtime.storage.stores import open_stores
 from trimaran.runtime.storage.wrappers import Wrappers

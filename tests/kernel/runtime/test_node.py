@@ -29,7 +29,8 @@ from trimaran.hooks.storage import (
     StoragePlugin,
 )
 from trimaran.runtime.base.config import NodeConfig
-from trimaran.runtime.node import NodeError, open_node
+from trimaran.runtime.failure import NodeError
+from trimaran.runtime.node import open_node
 from trimaran_snapshot.bolt import BoltFile
 from trimaran_snapshot.etcd_database import read_parts
 

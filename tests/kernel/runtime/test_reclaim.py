@@ -14,7 +14,8 @@ from trimaran.hooks.storage import StorageError, StoreSize
 from trimaran.hooks.wrapper import ForwardingState
 from trimaran.member.base.config import MemberConfig
 from trimaran.runtime.base.jobs import StoreJobs
-from trimaran.runtime.node import NodeError, open_node
+from trimaran.runtime.failure import NodeError
+from trimaran.runtime.node import open_node
 from trimaran.runtime.storage.spool import Spool
 from trimaran.runtime.storage.stores import StoreWork
 from trimaran_parts.upkeep.reclaim import DEFRAGMENT_USED_BYTES_MAX, Reclaimer

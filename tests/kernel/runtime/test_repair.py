@@ -18,7 +18,8 @@ from trimaran.hooks.loader import Plugins
 from trimaran.hooks.storage import StorageCorruptError, StorageError, StorageForeignError
 from trimaran.mvcc.batch import WriteBatch
 from trimaran.runtime.base.system import System
-from trimaran.runtime.node import NodeError, open_node
+from trimaran.runtime.failure import NodeError
+from trimaran.runtime.node import open_node
 from trimaran.runtime.storage.spool import IncomingFile
 from trimaran.runtime.storage.stores import open_directory
 from trimaran.state import meta

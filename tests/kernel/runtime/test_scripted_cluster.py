@@ -5,7 +5,7 @@ import itertools
 import pytest
 
 from trimaran.member.parts import applier
-from trimaran.runtime.node import NodeRemovedError
+from trimaran.runtime.failure import NodeRemovedError
 from trimaran_testing.sim.script import scripted
 
 

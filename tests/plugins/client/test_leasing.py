@@ -109,15 +109,7 @@ def test_lease_must_be_entered_before_use(tmp_path: Path) -> None:
     run(tmp_path, body)
 
 
-def test_lock_without_a_ttl_works_with_a_warning(tmp_path, caplog):
-    async def body(node):
-        async with node.lock("lock", ttl_s=None):
-            assert "ttl_s=None gives the shortest lease" in caplog.text
-
-    run(tmp_path, body)
-
-
-@pytest.mark.parametrize("ttl_s", [2.5, "60", float("inf")])
+@pytest.mark.parametrize("ttl_s", [2.5, "60", float("inf"), None])
 def test_ttl_must_be_a_whole_number(tmp_path: Path, ttl_s) -> None:
     async def body(node: EmbeddedNode) -> None:
         with pytest.raises(TypeError, match="ttl_s must be a whole number"):

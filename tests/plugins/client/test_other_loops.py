@@ -18,7 +18,7 @@ from trimaran.hooks.loader import Plugins
 from trimaran.hooks.storage import StorageError, StorageOptions, StoragePlugin
 from trimaran.raft import Entry, HardState
 from trimaran.runtime.base.config import ConfigError
-from trimaran.runtime.node import NodeError
+from trimaran.runtime.failure import NodeError
 from trimaran_client import EventKind, Key, Put, WatchCompacted, open_node_asyncio, open_node_blocking
 
 

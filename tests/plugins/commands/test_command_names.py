@@ -77,7 +77,3 @@ def test_help_groups_commands_by_task(install):
     assert {"doctor", "top", "list"} <= set(groups["Diagnose problems"])
     assert groups["Commands from plugins"] == ["hello"]
     assert {name for names in groups.values() for name in names} > LATER_NAMES
-
-
-def test_list_l_still_means_leases():
-    assert "List the leases" in CliRunner().invoke(main, ["list", "l", "--help"]).stdout

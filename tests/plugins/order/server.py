@@ -25,7 +25,7 @@ from tests.plugins.frontend.etcd.gateway.postgres import (
     wait_for,
 )
 from tests.servers import free_port, require_tool
-from trimaran.hooks.order import Asked, SharedLog, SharedLogOptions, View
+from trimaran.hooks.order import PendingCall, SharedLog, SharedLogOptions, View
 from trimaran_postgresql import PostgresqlOptions, open_log
 from trimaran_testing.recording import KeptLog
 
@@ -205,7 +205,7 @@ def opened(dsn: str, schema: str = "trimaran") -> SharedLog:
     return open_log(SharedLogOptions(KeptLog(), PostgresqlOptions(dsn, schema)))
 
 
-def answer(asked: Asked) -> View:
+def answer(asked: PendingCall) -> View:
     """Wait for the result of a call as the kernel does."""
     while (view := asked.view()) is None:
         assert select([asked], [], [], WITHIN_S)[0], "the call's socket does not become readable"

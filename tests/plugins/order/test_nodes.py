@@ -15,7 +15,7 @@ from trimaran.failures import failures_of
 from trimaran.hooks.loader import Plugins
 from trimaran.hooks.order import AwayError
 from trimaran.runtime.base.config import NodeConfig
-from trimaran.runtime.node import NodeError
+from trimaran.runtime.failure import NodeError
 from trimaran_client import EmbeddedNode, open_node
 from trimaran_parts.shared_log import start
 from trimaran_parts.shared_log.core import ATTEND_S, SnapshotPace

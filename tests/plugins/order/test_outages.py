@@ -7,7 +7,7 @@ from trimaran.hooks.order import AwayError
 from trimaran_client import open_node
 from trimaran_testing.recording import KeptLog
 
-QUICK = {"heartbeat_interval_s": 0.02, "election_timeout_s": 0.2}
+QUICK = {"heartbeat_interval": 20, "election_timeout": 200}
 
 
 def unreachable(*_):

@@ -15,7 +15,7 @@ from trimaran.api.errors import NoLeader, Stopped
 from trimaran.hooks.order import SharedLogError
 from trimaran.hooks.storage import StorageCorruptError, StorageError, StorageForeignError, StorageLockedError
 from trimaran.runtime.base.config import ConfigError
-from trimaran.runtime.node import NodeError
+from trimaran.runtime.failure import NodeError
 from trimaran_client import open_node
 from trimaran_encrypted.cipher import new_key
 from trimaran_encrypted.key_file import KeyFile, write_key_file

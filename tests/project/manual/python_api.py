@@ -34,8 +34,9 @@ _PLUMBING = {
     "wait_change",
 }
 _PLUMBING |= {"next_steps", "next_page", "end_block", "ends_at", "what", "Transaction.commit", "Leadership.leave"}
-_PLUMBING |= {f"BaseSession.{name}" for name in ("reserve", "add", "lose", "forget", "leftovers", "expired")}
-_PLUMBING |= {f"BaseSession.{name}" for name in ("close_after", "delete_later", "until_cleared")}
+_PLUMBING |= {
+    f"BaseSession.{name}" for name in ("reserve", "add", "lose", "forget", "leftovers", "expired", "close_after")
+}
 _PLUMBING |= {f"Claim.{name}" for name in ("leave", "is_leaving", "left", "abandon", "lose", "session_lost")}
 _PLUMBING |= {
     "Claim.wait_first",

@@ -21,7 +21,8 @@ from trimaran.api.messages import PutRequest
 from trimaran.hooks.loader import Plugins
 from trimaran.hooks.storage import StorageError, StorageOptions, StoragePlugin
 from trimaran.raft import Entry, EntryKind
-from trimaran.runtime.node import NodeError, open_node
+from trimaran.runtime.failure import NodeError
+from trimaran.runtime.node import open_node
 from trimaran.state.entry import Kind, encode_entry
 from trimaran_segments.format import (
     Append,

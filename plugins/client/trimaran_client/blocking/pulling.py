@@ -57,11 +57,6 @@ class Pull(Generic[T]):
         self._source = _Source(bring)
         self._pending: PortalCall[None] | None = None
 
-    def next(self, timeout_s: float | None = None) -> T:
-        """The next item, for programs written for earlier releases. Raises as `take`."""
-        self.take(taken := list[T](), timeout_s)
-        return taken[0]
-
     def take(self, taken: list[T], timeout_s: float | None) -> None:
         """Move the next item to `taken`. A caller that is interrupted before it returns the item calls `put_back`.
 

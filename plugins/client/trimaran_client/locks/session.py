@@ -26,7 +26,6 @@ import anyio
 
 from trimaran.api.errors import ApiError, LeaseNotFound
 from trimaran_client.base_client import BaseClient
-from trimaran_client.detached import start_clean_up
 from trimaran_client.kinds import check_async
 from trimaran_client.leasing import HeldLease, LeaseLost
 from trimaran_client.lifetime import Lifetime
@@ -264,17 +263,6 @@ class BaseSession(Named):
     def forget(self, key: bytes) -> None:
         self._claims.pop(key, None)
         self.leftovers.notify()
-
-    def delete_later(self, key: bytes, delete: Callable[[], Awaitable[object]]) -> None:
-        """Repeat `delete` in the background until it succeeds. Kept for programs written for earlier releases."""
-        start_clean_up(self.client.backend, self.leftovers.deletion(key, delete))
-
-    async def until_cleared(self, key: bytes) -> None:
-        """Wait until no request that creates or deletes the key is running.
-
-        Kept for programs written for earlier releases.
-        """
-        await self.leftovers.until_cleared(key)
 
     async def close_after(self, release: Awaitable[None], error: BaseException | None) -> None:
         """End a block that has this session for one claim: both steps share the client's timeout."""

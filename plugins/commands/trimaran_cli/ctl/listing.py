@@ -43,13 +43,7 @@ _limit = click.option(
 _prefix = flag("--prefix", help="Match all keys that begin with KEY.")
 
 
-class _Lists(CtlGroup):
-    def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
-        """Scripts that were written for 0.5, which has no `locks`, may abbreviate `leases` as `l`."""
-        return super().get_command(ctx, "leases" if cmd_name == "l" else cmd_name)
-
-
-@click.group("list", cls=_Lists)
+@click.group("list", cls=CtlGroup)
 def list_() -> None:
     """List connections, watches, leases, locks, periodic jobs or queues.
 

@@ -28,21 +28,15 @@ def with_menu(plugins: Sequence[Pages]) -> Sequence[Pages]:
     """The plugins' pages, and their menu if there are any. Raises PagesError for an invalid item."""
     if not plugins:
         return plugins
-    items = [_checked(item, each.pages) for each in plugins for item in _declared(each)]
+    items = [_checked(item, each.pages) for each in plugins for item in getattr(each, "menu", ())]
     body = json.dumps([item._asdict() for item in items]).encode()
     page = Page(JSON, body, (NOSNIFF, ("cache-control", "no-cache")))
     return [*plugins, _Menu({MENU_PATH: page}, plugins[-1].methods)]
 
 
-def _declared(plugin: Pages) -> Sequence[MenuItem]:
-    """A plugin that is older than menus may use the attribute for something else."""
-    menu = getattr(plugin, "menu", ())
-    if isinstance(menu, MenuItem):
-        return [menu]
-    return [item for item in menu if isinstance(item, MenuItem)] if isinstance(menu, list | tuple) else ()
-
-
 def _checked(item: MenuItem, pages: Mapping[str, Page]) -> MenuItem:
+    if not isinstance(item, MenuItem):
+        raise PagesError(f"the menu of a pages plugin must be a list of MenuItem, but it contains {item!r}")
     if not isinstance(item.title, str) or not item.title.strip():
         raise PagesError(f"{item} has no title: give it a non-empty string")
     if not isinstance(item.script, str) or not _SCRIPT_PATH.fullmatch(item.script) or item.script not in pages:

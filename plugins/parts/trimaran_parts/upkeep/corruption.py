@@ -92,12 +92,6 @@ def hash_response(hashed: KeyValueHash) -> bytes:
     return response.SerializeToString()
 
 
-def dissenters(hashes: dict[int, KeyValueHash], own: int) -> tuple[int, ...]:  # noqa: ARG001 - as released
-    """The members whose hash differs from the majority's, in ascending order. Only for programs written against 0.1.0."""
-    fingerprints = {member: Fingerprint(0, (each.compact_revision, each.hash)) for member, each in hashes.items()}
-    return conclude(0, fingerprints, hashes, hashes).corrupt
-
-
 class CorruptionCheck:
     """Runs the rounds of comparison. `repairs`: this member repairs itself if it is outvoted.
 

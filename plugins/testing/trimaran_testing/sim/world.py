@@ -19,7 +19,7 @@ from trimaran.api.learner_policy import MANUAL, LearnerMode, LearnerPolicy
 from trimaran.hooks.loader import PluginError, Plugins
 from trimaran.hooks.storage import StorageError, StorageForeignError
 from trimaran.runtime.base.config import AUTO, EXISTING, NEW, ConfigError
-from trimaran.runtime.node import NodeError, NodeRemovedError
+from trimaran.runtime.failure import NodeError, NodeRemovedError
 from trimaran.state.membership import MemberInfo, cluster_id, initial_members
 from trimaran_client.requests import Get
 from trimaran_testing.sim.access import APP, Access

@@ -43,8 +43,6 @@ FOR_OTHER_MODULES = {
         "forget",
         "lose",
         "expired",
-        "delete_later",
-        "until_cleared",
         "close_after",
     },
     "Claim": {"left", "is_leaving", "leave", "abandon", "lose", "session_lost", "wait_first", "wait_turn", "end_block"},

@@ -72,6 +72,7 @@ def test_view_calls_its_service_as_the_logged_in_user(tmp_path, open_page):
 @pytest.mark.parametrize(
     ("item", "reason"),
     [
+        (("A", "/mine/add.js"), "must be a list of MenuItem"),
         (MenuItem("", "/mine/add.js"), "has no title"),
         (MenuItem("A", "/console/main.js"), "one of its plugin's pages"),
         (MenuItem("A", "//elsewhere/view.js"), "one of its plugin's pages"),

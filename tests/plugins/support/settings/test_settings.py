@@ -20,7 +20,6 @@ from click.testing import CliRunner
 import trimaran
 from tests.build import REPOSITORY
 from tests.servers import free_port
-from trimaran.hooks.frontend import TlsFiles
 from trimaran.hooks.option_types import checked
 from trimaran.member.base.config import MemberConfig
 from trimaran.runtime.base.config import ConfigError, NodeConfig
@@ -153,10 +152,6 @@ def test_none_is_a_valid_keyword_value_and_means_unset(name):
     assert resolve({name: None}) == resolve({})
 
 
-def test_none_does_not_conflict_with_the_earlier_name_of_a_setting():
-    assert resolve({"election_timeout": None, "election_timeout_s": 3}) == resolve({"election_timeout_s": 3})
-
-
 def test_defaults_are_the_same_in_every_layer():
     config = node_config({}, {})
     assert replace(config, listen_peer_urls=()) == NodeConfig()  # only a server listens for peers by default
@@ -219,13 +214,11 @@ def test_timedelta_is_not_a_number_of_revisions():
 
 def test_every_duration_accepts_a_timedelta():
     durations = [name for name, each in SETTINGS.items() if each.syntax.name in ("DURATION", "SECONDS", "MILLISECONDS")]
-    in_seconds = [name for name in PYTHON_ONLY if name.endswith("_s")]
     assert durations
-    assert in_seconds
-    for name in [*durations, *in_seconds]:
+    for name in durations:
         seconds = 0.125 if name.startswith("heartbeat") else 30.5
         others = {"backup_url": "s3://bucket/prefix", "learner_mode": "standby"}
-        expected = resolve({name: seconds if name in in_seconds else f"{seconds}s", **others})
+        expected = resolve({name: f"{seconds}s", **others})
         assert resolve({name: timedelta(seconds=seconds), **others}) == expected, name
 
 
@@ -245,12 +238,14 @@ def test_node_that_is_opened_twice_is_reported_as_open_in_this_process(tmp_path)
         node.put("still", b"open")
 
 
-def test_keywords_of_earlier_releases_keep_their_meaning():
-    tls = TlsFiles("cert", "key")
-    keywords = {"name": "one", "election_timeout_s": 2.5, "auto_compaction_retention": 60, "client_tls": tls}
+def test_number_as_the_retention_keyword_means_seconds():
+    keywords = {"name": "one", "auto_compaction_retention": 60}
     assert resolve(keywords).config == NodeConfig(listen_client_urls=(), **keywords)
-    with pytest.raises(ConfigError, match="election_timeout_s and election_timeout set the same thing"):
-        resolve({"election_timeout_s": 2, "election_timeout": 2000})
+
+
+def test_unknown_keyword_is_reported_with_the_nearest_setting():
+    with pytest.raises(TypeError, match=r"unknown setting 'election_timeout_s'\. Did you mean election_timeout\?"):
+        resolve({"election_timeout_s": 2})
     with pytest.raises(TypeError, match=r"unknown setting 'datadir'\. Did you mean data_dir\?"):
         resolve({"datadir": "x"})
 

@@ -2,7 +2,7 @@
 
 from trimaran.api.learner_policy import LearnerMode, LearnerPolicy
 from trimaran.runtime.base.config import AUTO, NEW
-from trimaran.runtime.node import NodeRemovedError
+from trimaran.runtime.failure import NodeRemovedError
 from trimaran_testing.sim.links import peer_url
 from trimaran_testing.sim.script import scripted
 

@@ -7,7 +7,7 @@ import pytest
 from trimaran.api import messages as pb
 from trimaran.runtime.base.config import ConfigError
 from trimaran.runtime.cluster.join import encode_roster
-from trimaran.runtime.node import NodeRemovedError
+from trimaran.runtime.failure import NodeRemovedError
 from trimaran_testing.sim.links import peer_url
 from trimaran_testing.sim.script import scripted
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from trimaran.runtime.node import NodeRemovedError
+from trimaran.runtime.failure import NodeRemovedError
 from trimaran_testing.sim.script import scripted
 
 REMEDY = "remove it (`member remove`) if it is still listed, add it again (`member add`)"
