@@ -1,4 +1,4 @@
-"""`python -m tests.compatibility.released.record COMMIT`: record a release's surface, and samples of its data.
+"""`python -m tests.compatibility.released.record COMMIT [SAMPLE...]`: record a release's surface, and samples of its data.
 
 Both come from the release's own code, which is taken from the repository's history. What is recorded already stays as it is,
 so repeating the command only adds new kinds of samples.
@@ -16,14 +16,8 @@ import click
 
 import trimaran
 from tests.build import REPOSITORY
-from tests.compatibility.released import ordered_store, owned_store, samples, shared_store
-from tests.compatibility.released.released_build import (
-    WITHOUT_ORDERED_SAMPLE,
-    WITHOUT_OWNED_SAMPLE,
-    WITHOUT_SHARED_SAMPLE,
-    package_path,
-    released_build,
-)
+from tests.compatibility.released import closed_store, killed_cluster, ordered_store, owned_store, samples, shared_store
+from tests.compatibility.released.released_build import package_path, released_build
 from tests.plugins.order.server import one_postgres
 from tests.plugins.tasks.backup.live import archived
 from tests.servers import running
@@ -31,54 +25,78 @@ from tests.servers import running
 HERE = Path(__file__).parent
 #: With -S, Python ignores the .pth file of an editable install, and so has none of this checkout's packages.
 PYTHON = [sys.executable, "-S"]
-NOT_DATA = ("server.log", "member.toml", "trimaran.run")
-#: The modules that write further samples, each with the releases that are too old for it.
-WRITERS = {
-    shared_store: WITHOUT_SHARED_SAMPLE,
-    owned_store: WITHOUT_OWNED_SAMPLE,
-    ordered_store: WITHOUT_ORDERED_SAMPLE,
-}
+#: Of a run directory, only `terms` is kept, because later processes read it.
+NOT_DATA = ("server.log", "member.toml", "trimaran.run/[!t]*")
+#: The samples that the release writes by running one of our modules.
+WRITERS = {module.SAMPLE: module for module in (shared_store, closed_store, owned_store, ordered_store)}
+ALL_SAMPLES = [*samples.SAMPLES, killed_cluster.SAMPLE, *WRITERS]
 
 
 @click.command()
 @click.argument("commit")
-@click.option("--data/--no-data", default=True, help="Also record data. The samples need the features of 0.3.0.")
-def main(commit, data):
+@click.argument("wanted", nargs=-1, type=click.Choice(ALL_SAMPLES))
+@click.option("--backup/--no-backup", default=True, help="Also record a continuous backup, which needs 0.3.0.")
+def main(commit, wanted, backup):
     with tempfile.TemporaryDirectory() as name:
         checkout, folder = released_build(Path(name, "release"), commit), Path(name, "samples")
         surface, archive = HERE / f"{commit}.txt", HERE / f"{commit}.tar.gz"
-        if not surface.exists():
+        if not wanted and not surface.exists():
             surface.write_text(_run(checkout, "tests.compatibility.released.surface", checkout), encoding="utf-8")
-        if data:
-            folder.mkdir()
-            if archive.exists():
-                subprocess.run(["tar", "-xzf", archive, "-C", folder], check=True)
-            for sample in sorted(samples.SAMPLES.keys() - os.listdir(folder)):
-                (_record_database if sample == "postgresql" else _record_sample)(checkout, folder / sample, sample)
-            for module, earlier in WRITERS.items():
-                if commit not in earlier and not (folder / module.SAMPLE).exists():
-                    _run(checkout, module.__name__, folder / module.SAMPLE)
-            options = ["--owner=0", "--group=0", "--numeric-owner", *(f"--exclude={each}" for each in NOT_DATA)]
-            subprocess.run(["tar", "-czf", archive, *options, "-C", folder, "."], check=True)
+        folder.mkdir()
+        if archive.exists():
+            subprocess.run(["tar", "-xzf", archive, "-C", folder], check=True)
+        for sample in wanted or ALL_SAMPLES:
+            if not (folder / sample).exists():
+                _record(checkout, folder / sample, sample, backup)
+        options = ["--owner=0", "--group=0", "--numeric-owner", *(f"--exclude={each}" for each in NOT_DATA)]
+        subprocess.run(["tar", "-czf", archive, *options, "-C", folder, "."], check=True)
 
 
-def _record_database(checkout, folder, sample):
-    with one_postgres() as postgres:
-        _record_sample(checkout, folder, sample, *samples.database_flags(postgres))
-        samples.save_database(postgres, folder)
+def _record(checkout, folder, sample, backup):
+    if sample in WRITERS:
+        _run(checkout, WRITERS[sample].__name__, folder)
+    elif sample == killed_cluster.SAMPLE:
+        _record_cluster(checkout, folder)
+    elif sample == "postgresql":
+        with one_postgres() as postgres:
+            _record_member(checkout, folder, sample, *samples.database_flags(postgres))
+            samples.save_database(postgres, folder)
+    else:
+        _record_member(checkout, folder, sample, has_archive=backup and sample in samples.BACKED_UP)
 
 
-def _record_sample(checkout, folder, sample, *settings):
+def _record_cluster(checkout, folder):
+    first, _, last = members = killed_cluster.members(folder)
+    for member in members:
+        _use_release(member, checkout)
+    with killed_cluster.running(members):
+        with trimaran.connect_blocking(first.url) as client:
+            samples.enable_auth(client)
+        with samples.connect(first) as client:
+            samples.write_first_part(client)
+            status = client.maintenance.status()
+        with samples.connect(last) as client:
+            if client.maintenance.status().member_id == status.leader:  # or the next write would meet an election
+                client.maintenance.move_leader(status.member_id)
+        last.kill()
+        with samples.connect(first) as client:
+            samples.write_second_part(client)
+            expected = {"identity": samples.identity(client), "last": samples.contents(client)}
+            client.put(killed_cluster.SHORT_LIVED, b"", lease=client.lease_grant(3).id)
+    (folder / "expected.json").write_text(json.dumps(expected))
+
+
+def _record_member(checkout, folder, sample, *settings, has_archive=False):
     folder.mkdir(parents=True)
-    is_backed_up, archive = sample in samples.BACKED_UP, folder / "archive"
+    archive = folder / "archive"
     if sample == "encrypted":
         _run(checkout, "trimaran", "encryption", "add-key", folder / "data.key")
     server = samples.member(
-        folder, sample, *settings, *["--backup-url", str(archive), "--backup-interval", "1s"] * is_backed_up
+        folder, sample, *settings, *["--backup-url", str(archive), "--backup-interval", "1s"] * has_archive
     )
-    server.command[:1], server.environment = PYTHON, _environment(checkout)
+    _use_release(server, checkout)
     with running(server):
-        if is_backed_up:
+        if has_archive:
             archived(archive)  # so that the writes are in files of changes, not in the first snapshot
         with trimaran.connect_blocking(server.url) as client:
             samples.enable_auth(client)
@@ -89,8 +107,9 @@ def _record_sample(checkout, folder, sample, *settings):
             if sample == "queue":
                 _run(checkout, "tests.compatibility.released.jobs", server.url, samples.PASSWORDS["root"])
             expected["last"] = samples.contents(client)
-        if is_backed_up:
+        if has_archive:
             archived(archive)
+        if sample in samples.BACKED_UP:
             flags = ["--endpoints", server.url, "--user", f"root:{samples.PASSWORDS['root']}"]
             flags += ["--encryption-key-file", folder / "data.key"] * (sample == "encrypted")
             _run(checkout, "trimaran", "snapshot", "save", folder / "snapshot.db", *flags)
@@ -99,6 +118,11 @@ def _record_sample(checkout, folder, sample, *settings):
         (link := folder / "data/log-dir").unlink()
         link.symlink_to("../wal")
     (folder / "expected.json").write_text(json.dumps(expected))
+
+
+def _use_release(server, checkout):
+    server.command[:1] = PYTHON
+    server.environment = _environment(checkout)
 
 
 def _run(checkout, module, *arguments):

@@ -24,15 +24,11 @@ RELEASES = [
     "f73f774",
     "35e2a42",
 ]
-#: The releases before 0.6 had no periodic or delayed jobs.
-WITHOUT_SHARED_SAMPLE = RELEASES[: RELEASES.index("2e27791") + 1]
-#: Those before 0.7 had no claims, directory IDs or recorded protections.
-WITHOUT_OWNED_SAMPLE = RELEASES[: RELEASES.index("74990f9") + 1]
-#: Those before 0.8 had no `ordered_storage`.
-WITHOUT_ORDERED_SAMPLE = RELEASES[: RELEASES.index("f73f774") + 1]
+#: The only release whose code a test may run. The data of all others is recorded (recorded.py).
+PREVIOUS = RELEASES[-1]
 
 
-def released_build(target: Path, release: str) -> Path:
+def released_build(target: Path, release: str = PREVIOUS) -> Path:
     """Write the release's files to a new directory. Its packages are in `package_path(target)`."""
     command = [require_tool("git"), "archive", release, "--", ".", ":!tests", ":!docs"]
     archive = subprocess.run(command, cwd=REPOSITORY, capture_output=True, check=False)

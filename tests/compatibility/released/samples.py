@@ -12,6 +12,7 @@ from tests import servers
 from tests.plugins.frontend.etcd.gateway.postgres import postgres_programs
 from trimaran import Delete, Put
 from trimaran.client import Permission, PermissionKind
+from trimaran.errors import TimesUnavailable
 
 #: For each sample, its configuration file. `{}` is the sample's folder.
 SAMPLES = {
@@ -93,9 +94,11 @@ def load_database(postgres, folder):
     subprocess.run(command, check=True)
 
 
-def contents(client):
-    """The store's contents, as JSON values."""
-    revision, hashed, auth = client.get_prefix("").revision, client.maintenance.hash_kv(), client.auth
+def contents(client, revision=0):
+    """The store's contents, as JSON values. The keys and their history are those up to `revision`, by default all."""
+    revision = revision or client.get_prefix("").revision
+    hashed = client.maintenance.hash_kv(revision)
+    auth = client.auth
     leases = [client.lease_time_to_live(lease, keys=True) for lease in sorted(client.leases())]
     return {
         "revision": revision,
@@ -120,7 +123,16 @@ def _revision(client, revision):
         [kv.key.hex(), hashlib.sha256(kv.value).hexdigest(), kv.create_revision, kv.mod_revision, kv.version, kv.lease]
         for kv in client.get_prefix("", revision=revision).kvs
     ]
-    return {"time": client.time_of(revision).isoformat(), "kvs": kvs}
+    return {"time": _time(client, revision), "kvs": kvs}
+
+
+def _time(client, revision):
+    """None for a revision from before 0.3.0, which recorded no times."""
+    try:
+        made_at = client.time_of(revision)
+    except TimesUnavailable:
+        return None
+    return made_at and made_at.isoformat()
 
 
 def _permission(permission):

@@ -2,48 +2,40 @@
 
 import json
 import shutil
-import subprocess
-from pathlib import Path
+import time
 
 import pytest
 
 import trimaran
-from tests.compatibility.released import ordered_store, owned_store, samples, shared_store
-from tests.compatibility.released.released_build import (
-    RELEASES,
-    WITHOUT_ORDERED_SAMPLE,
-    WITHOUT_OWNED_SAMPLE,
-    WITHOUT_SHARED_SAMPLE,
-)
-from tests.plugins.client.host.shared.hosts import until
+from tests.compatibility.released import closed_store, killed_cluster, ordered_store, owned_store, samples, shared_store
+from tests.compatibility.released.recorded import releases_since, releases_with, unpack
+from tests.plugins.client.host.shared.hosts import script, until
 from tests.plugins.order.server import one_postgres
 from tests.plugins.tasks.backup.live import archived, cli
 from tests.servers import running
 from trimaran.errors import PermissionDenied
 from trimaran.recipes import BlockingWorkQueue, QueueEmpty
+from trimaran.state.version import VERSIONS
 
 pytestmark = pytest.mark.long
 
-#: The first release with each sample, if that is not 0.3.0. The upgrade drills run the earlier releases.
-FIRST = {"sqlite-log": "43178cb", "wal-dir": "e6e00c6", "queue": "e6e00c6", "postgresql": "e6e00c6"}
-WITH_SAMPLES = RELEASES[RELEASES.index("8697483") :]
+WITH_ARCHIVE = releases_since("8697483")
+WITH_CURRENT_CACHE = releases_since("43178cb")
 
 
 def for_each_release(*names):
-    pairs = [(each, name) for name in names for each in RELEASES[RELEASES.index(FIRST.get(name, WITH_SAMPLES[0])) :]]
-    return pytest.mark.parametrize(("folder", "sample"), pairs, indirect=["folder"])
+    pairs = [(release, name) for name in names for release in releases_with(name)]
+    return pytest.mark.parametrize(("release", "sample"), pairs)
 
 
-def unpack(release, sample, target):
-    subprocess.run(
-        ["tar", "-xzf", Path(__file__).with_name(f"{release}.tar.gz"), "-C", target, f"./{sample}"], check=True
-    )
-    return target / sample
+@pytest.fixture(params=WITH_ARCHIVE)
+def release(request):
+    return request.param
 
 
-@pytest.fixture(params=WITH_SAMPLES)
-def folder(request, sample, tmp_path):
-    return unpack(request.param, sample, tmp_path)
+@pytest.fixture
+def folder(release, sample, tmp_path):
+    return unpack(release, sample, tmp_path)
 
 
 @pytest.fixture
@@ -85,13 +77,13 @@ def test_work_queue_keeps_its_retries_and_dead_letters(folder, sample, expected)
 
 
 @for_each_release("postgresql")
-def test_database_opens_intact_with_and_without_its_state_cache(folder, sample, expected):
+def test_database_opens_intact_with_and_without_its_state_cache(release, folder, sample, expected):
     with one_postgres() as postgres:
         samples.load_database(postgres, folder)
         server = samples.member(folder, sample, *samples.database_flags(postgres))
         with running(server), samples.connect(server) as client:
             assert_serves(server, expected["last"])
-            assert "started_from_cache" in (folder / "server.log").read_text()
+            assert ("started_from_cache" in server.log_path.read_text()) == (release in WITH_CURRENT_CACHE)
             client.put("app/new", b"value")
             written = samples.contents(client)
         shutil.rmtree(folder / "cache")
@@ -114,7 +106,34 @@ def test_data_directory_opens_intact_and_keeps_new_writes(folder, sample, expect
     cli(*check)
 
 
-@pytest.mark.parametrize("sample", samples.BACKED_UP)
+@pytest.mark.cluster
+@for_each_release(killed_cluster.SAMPLE)
+def test_killed_cluster_opens_intact_at_the_current_version(folder, expected):
+    members, last = killed_cluster.members(folder), expected["last"]
+    with killed_cluster.running(members):
+        for count, member in enumerate(members, 1):
+            with samples.connect(member) as client:
+                until(lambda client=client: client.get(killed_cluster.SHORT_LIVED) is None)
+                until(lambda client=client: client.maintenance.status().storage_version == str(VERSIONS[-1]))
+                assert client.get(killed_cluster.SHORT_LIVED, revision=last["revision"] + 1)
+                assert samples.contents(client, last["revision"]) == last
+                assert samples.identity(client) == expected["identity"]
+                assert client.increment("opened") == count
+
+
+@for_each_release(closed_store.SAMPLE)
+def test_closed_store_opens_intact_and_counts_the_time_since_its_close(folder, expected):
+    def read(source, days):
+        """Open the store that many days after its close."""
+        return script(folder, source, days_ahead=days + (expected["closed_at"] - time.time()) / 86400)
+
+    keys = "print(*[kv.key.decode() for kv in store.get_prefix('k/')])"
+    history = "print(*[store.get('kept', revision=each).value.decode() for each in (2, 3)], *store.auth.user_list())"
+    assert read(f"{keys}\n{history}", days=1) == ["k/expiring-week", "k/leased-week", "old", "new", "alice"]
+    assert read(keys, days=8) == []
+
+
+@for_each_release(*samples.BACKED_UP)
 def test_snapshot_restores_completely(folder, sample, expected):
     assert_restores(folder / "snapshot.db", folder, sample, expected["last"])
 
@@ -147,9 +166,18 @@ def test_upgraded_member_continues_the_archive_without_a_gap(folder, sample):
     assert_restores(archive, folder, sample, written)
 
 
-@pytest.mark.parametrize("release", [*RELEASES[len(WITHOUT_SHARED_SAMPLE) :], "this build"])
+@pytest.mark.parametrize("sample", ["plain"])
+def test_new_directory_restores_the_archive_and_continues_it(folder, expected):
+    settings = {"backup_url": str(folder / "archive"), "backup_restore": True}
+    for starts, name in enumerate(("first", "second"), 1):
+        with trimaran.open_node_blocking(data_dir=folder / name, **settings) as node:
+            assert node.get("app/large").value == samples.LARGE
+            assert node.increment("starts") == starts
+
+
+@pytest.mark.parametrize("release", [*releases_with(shared_store.SAMPLE), "this build"])
 def test_shared_store_keeps_its_expiring_keys_and_jobs(release, tmp_path):
-    if release in RELEASES:
+    if release != "this build":
         unpack(release, shared_store.SAMPLE, tmp_path)
     else:
         shared_store.write(tmp_path / shared_store.SAMPLE)
@@ -166,10 +194,10 @@ def test_shared_store_keeps_its_expiring_keys_and_jobs(release, tmp_path):
         assert b"later" in [kv.value for kv in store.get_prefix("mail")]
 
 
-@pytest.mark.parametrize("release", [*RELEASES[len(WITHOUT_OWNED_SAMPLE) :], "this build"])
+@pytest.mark.parametrize("release", [*releases_with(owned_store.SAMPLE), "this build"])
 def test_store_keeps_its_id_its_protections_and_its_claim(release, tmp_path, caplog):
     folder = tmp_path / owned_store.SAMPLE
-    if release in RELEASES:
+    if release != "this build":
         unpack(release, owned_store.SAMPLE, tmp_path)
     else:
         owned_store.write(tmp_path / "elsewhere")
@@ -183,10 +211,10 @@ def test_store_keeps_its_id_its_protections_and_its_claim(release, tmp_path, cap
             assert store.increment("starts") == starts
 
 
-@pytest.mark.parametrize("release", [*RELEASES[len(WITHOUT_ORDERED_SAMPLE) :], "this build"])
+@pytest.mark.parametrize("release", [*releases_with(ordered_store.SAMPLE), "this build"])
 def test_state_of_an_ordered_backend_opens_intact(release, tmp_path):
     folder = tmp_path / ordered_store.SAMPLE
-    if release in RELEASES:
+    if release != "this build":
         unpack(release, ordered_store.SAMPLE, tmp_path)
     else:
         ordered_store.write(folder)

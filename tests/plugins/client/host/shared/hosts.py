@@ -28,6 +28,18 @@ def until(condition):
     return found
 
 
+def script(folder, source, *, days_ahead=0):
+    """Run it with the store `folder / "data"` open, and return the words that it prints. The host inherits its clock."""
+    clock, environment = folder / f"clock{days_ahead}", child_environment()
+    clock.mkdir()
+    (clock / "sitecustomize.py").write_text(
+        f"import time\ntime.time = lambda: time.time_ns() / 1e9 + {days_ahead} * 86400"
+    )
+    environment["PYTHONPATH"] = f"{clock}{os.pathsep}{environment['PYTHONPATH']}"
+    program = f"import trimaran\nstore = trimaran.open_store_blocking('data')\n{source}\nstore.close()"
+    return subprocess.check_output([sys.executable, "-c", program], cwd=folder, env=environment, text=True).split()
+
+
 def hosts(directory):
     """The process IDs of all hosts that have been ready."""
     return list(map(int, re.findall(r"\[(\d+)\] INFO ready", RunDirectory(directory).log.read_text())))

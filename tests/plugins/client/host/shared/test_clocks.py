@@ -1,14 +1,9 @@
 """Real processes of a shared store, whose time of day is moved between them."""
 
-import os
-import subprocess
-import sys
-
 import pytest
 
 import trimaran
-from tests.compatibility.released.released_build import package_path, released_build
-from tests.servers import child_environment
+from tests.plugins.client.host.shared.hosts import script
 
 pytestmark = pytest.mark.long
 
@@ -20,22 +15,8 @@ for name, ttl_s in ("hour", 3600), ("week", 604800):
 LIST = "print(*[kv.key.decode() for kv in store.get_prefix('k/')])"
 
 
-def script(folder, source, *, days_ahead=0, release=None):
-    """Run it with the store open, and return the words that it prints. The host inherits its clock."""
-    clock, environment = folder / f"clock{days_ahead}", child_environment()
-    clock.mkdir()
-    (clock / "sitecustomize.py").write_text(
-        f"import time\ntime.time = lambda: time.time_ns() / 1e9 + {days_ahead} * 86400"
-    )
-    build = package_path(released_build(folder / "release", release)) if release else environment["PYTHONPATH"]
-    environment["PYTHONPATH"] = f"{clock}{os.pathsep}{build}"
-    program = f"import trimaran\nstore = trimaran.open_store_blocking('data')\n{source}\nstore.close()"
-    return subprocess.check_output([sys.executable, "-c", program], cwd=folder, env=environment, text=True).split()
-
-
-@pytest.mark.parametrize("release", [None, "2e27791"])
-def test_time_between_scripts_counts_also_for_the_leases_of_an_earlier_release(tmp_path, release):
-    script(tmp_path, WRITE, release=release)
+def test_time_between_scripts_counts(tmp_path):
+    script(tmp_path, WRITE)
     assert script(tmp_path, LIST, days_ahead=1) == ["k/expiring-week", "k/leased-week"]
     assert script(tmp_path, LIST, days_ahead=8) == []
 
