@@ -36,7 +36,7 @@ BEGIN
   RETURN true;
 END $$;
 
--- Like read_log.
+-- _confirmed has the headers of views that the caller knows to be replicated.
 CREATE OR REPLACE PROCEDURE {s}.read_chained(_after bigint, _confirmed bytea, INOUT _view bytea) LANGUAGE plpgsql AS $$
 DECLARE
   _ text := {s}.begin_call();
@@ -49,7 +49,7 @@ BEGIN
   END IF;
 END $$;
 
--- Like append_batch.
+-- The view is taken before the commit, which therefore confirms all of it.
 CREATE OR REPLACE PROCEDURE {s}.append_chained(
   _after bigint, _mark bigint, _entries bigint, _data bytea, _checksum bigint, _sender text, INOUT _view bytea
 ) LANGUAGE plpgsql AS $$
@@ -96,8 +96,10 @@ _FUNCTIONS: Final = """
 SELECT convert_to(proname, 'UTF8'), convert_to(prosrc, 'UTF8'), convert_to(pg_get_functiondef(oid), 'UTF8') FROM pg_proc
 WHERE pronamespace = to_regnamespace(quote_ident(%s)) AND proname = ANY (%s) AND prokind IN ('f', 'p')
 """
+#: A schema from before 0.9 still has these. After a rename, they must not lead to another schema's tables either.
+_UNUSED: Final = ("read", "append", "attend", "post", "packed_view", "read_log", "insert_batch", "append_batch")
 #: The log's tables and functions. The schema may also have those of other applications.
-_OWN: Final = sorted(set(re.findall(r"\{s\}\.(\w+)", "".join([*SCRIPTS, chain.SCRIPT, _SCRIPT]))))
+_OWN: Final = sorted({*re.findall(r"\{s\}\.(\w+)", "".join([*SCRIPTS.values(), chain.SCRIPT, _SCRIPT])), *_UNUSED})
 #: Every release has quoted the schema's name.
 _QUALIFIER: Final = re.compile(rf'(?<=[\s(])"(?:[^"%]|"")+"(?=\.(?:{"|".join(_OWN)})\b)')
 #: Replacing the default schema's name throughout a dump also changes the prefix of the channels.

@@ -1,7 +1,7 @@
 """Adds the hash chain and the checksums to the batches of format 4, with the functions that return them.
 
-The format's number stays, and so do its procedures: members of release 0.3.0 refuse a higher number, and must be able to
-use the same schema. A trigger extends the chain, so it covers their batches too.
+The format's number stays 4, so the column `chain` shows whether a schema has them. A trigger chains any batch that is
+inserted without one, so a member from before the chain that was left running cannot make the log unreadable.
 
 `checksum` is the writer's CRC-32C of a batch's mark, count and data, or -1 if it gave none. `chain` is a hash of the
 previous batch's `chain` and of the other columns except `data`; view.py verifies both. Batches that are older than the
@@ -67,7 +67,8 @@ CREATE FUNCTION {s}.packed_batch(
     || int8send(_chain) || int4send(_data_bytes)
 $$;
 
--- Like packed_view. Each batch also has its checksum and chain, and the header has the newest chain instead of the mark.
+-- The log from entry _after on, as view.py reads it; NULL if head has no row. Data is left out of a batch that ends there,
+-- and of the one with this mark. The size is limited so that the result arrives within the client's deadline.
 CREATE FUNCTION {s}.chained_view(_after bigint, _mark bigint) RETURNS bytea
 LANGUAGE plpgsql SET enable_seqscan = off SET jit = off AS $$
 BEGIN
@@ -79,8 +80,9 @@ BEGIN
   );
 END $$;
 
--- Like insert_batch. It has to read the newest batch anyway, so it extends the chain faster than the trigger would. If the
--- caller has all earlier entries, the view needs no query either.
+-- A procedure that commits cannot have a SET clause, so this part of append_chained is a function. It has to read the
+-- newest batch anyway, so it extends the chain faster than the trigger would. If the caller has all earlier entries, the
+-- view needs no query either.
 CREATE FUNCTION {s}.insert_chained(_after bigint, _mark bigint, _entries integer, _data bytea, _checksum bigint, _sender text)
 RETURNS bytea LANGUAGE plpgsql SET enable_seqscan = off SET jit = off AS $$
 DECLARE

@@ -1,5 +1,4 @@
-"""The migration to format 4: the procedures that members call. It leaves the functions of format 3 to older members.
-chain.py adds newer forms of those that append and read.
+"""The migration to format 4: the procedures that members call. chain.py and binding.py add those that append and read.
 
 A procedure commits before the server sends its result, so a member that stops reading holds no lock. A backend that waits
 for a synchronous standby does not notice that its client has gone. So every such commit takes an advisory lock first, and
@@ -69,85 +68,6 @@ BEGIN
   PERFORM {s}.acquire(h.cluster + 4 + mod(pg_backend_pid(), 4)) FROM {s}.head h;
   PERFORM FROM {s}.head FOR KEY SHARE;
   RETURN {s}.commit_synchronously();
-END $$;
-
--- The log from entry _after on, as view.py reads it; NULL if head has no row. Data is left out of a batch that ends there,
--- and of the one with this mark. The size is limited so that the result arrives within the client's deadline.
-CREATE FUNCTION {s}.packed_view(_after bigint, _mark bigint) RETURNS bytea
-LANGUAGE plpgsql SET enable_seqscan = off SET jit = off AS $$
-BEGIN
-  RETURN (
-    SELECT int8send(h.term) || int8send(h.leader) || int8send(h.trimmed) || coalesce(
-      (SELECT int8send(b.last) || int8send(b.mark) FROM {s}.batches b ORDER BY b.last DESC LIMIT 1),
-      int8send(0) || int8send(0)
-    ) || coalesce((
-      SELECT string_agg(
-        int8send(last) || int4send(entries) || int8send(term) || int8send(mark) || int4send(length(data)) || data, ''
-      ) FROM (
-        SELECT *, sum(length(data)) OVER (ORDER BY last ROWS UNBOUNDED PRECEDING) - length(data) AS bytes_before FROM (
-          SELECT b.last, b.entries, b.term, b.mark,
-            CASE WHEN b.last > _after AND b.mark <> _mark THEN b.data ELSE '' END AS data
-          FROM {s}.batches b WHERE b.last >= _after ORDER BY b.last LIMIT 32
-        ) candidates
-      ) sized WHERE bytes_before < 4 * 1024 * 1024
-    ), '') FROM {s}.head h
-  );
-END $$;
-
--- _confirmed has the headers of views that the caller knows to be replicated.
-CREATE PROCEDURE {s}.read_log(_after bigint, _confirmed bytea, INOUT _view bytea) LANGUAGE plpgsql AS $$
-DECLARE
-  _ text := {s}.begin_call();
-BEGIN
-  _view := {s}.packed_view(_after, -1);
-  IF current_setting('synchronous_standby_names') <> '' AND position(substr(_view, 1, 40) IN _confirmed) = 0 THEN
-    _ := {s}.confirm();
-    COMMIT;
-  END IF;
-END $$;
-
--- A procedure that commits cannot have a SET clause, so this part of append_batch is a function.
-CREATE FUNCTION {s}.insert_batch(_after bigint, _mark bigint, _entries bigint, _data bytea, _sender text) RETURNS bytea
-LANGUAGE plpgsql SET enable_seqscan = off SET jit = off AS $$
-DECLARE
-  _ text;
-  _cluster bigint;
-BEGIN
-  SELECT h.cluster INTO _cluster FROM {s}.head h;
-  IF NOT FOUND THEN
-    RETURN NULL;
-  END IF;
-  _ := {s}.acquire(_cluster);
-  INSERT INTO {s}.batches SELECT
-    coalesce((SELECT b.last FROM {s}.batches b ORDER BY b.last DESC LIMIT 1), 0) + _entries,
-    _entries, h.term, _mark, _data
-    FROM {s}.head h
-    WHERE h.trimmed <= _after AND NOT EXISTS (SELECT FROM {s}.batches b WHERE b.mark = _mark);
-  IF FOUND THEN
-    IF NOT pg_try_advisory_xact_lock(_cluster + 3) THEN
-      PERFORM pg_notify('trimaran_' || _cluster, _sender);
-    END IF;
-  ELSIF NOT EXISTS (SELECT FROM {s}.batches b WHERE b.mark = _mark) THEN
-    RAISE EXCEPTION 'entries after % have been trimmed', _after USING ERRCODE = 'TR001';
-  ELSE
-    _ := {s}.confirm();  -- the earlier attempt may not be replicated
-  END IF;
-  RETURN {s}.packed_view(_after, _mark);
-END $$;
-
--- The view is taken before the commit, which therefore confirms all of it.
-CREATE PROCEDURE {s}.append_batch(
-  _after bigint, _mark bigint, _entries bigint, _data bytea, _sender text, INOUT _view bytea
-) LANGUAGE plpgsql AS $$
-DECLARE
-  _ text := {s}.begin_call();
-BEGIN
-  IF current_setting('transaction_isolation') <> 'read committed' THEN
-    RAISE EXCEPTION 'the isolation level is "%"', current_setting('transaction_isolation') USING ERRCODE = 'TR002';
-  END IF;
-  _ := {s}.commit_synchronously();
-  _view := {s}.insert_batch(_after, _mark, _entries, _data, _sender);
-  COMMIT;
 END $$;
 
 CREATE PROCEDURE {s}.heartbeat(_member bigint, _alive interval, INOUT _members bigint[]) LANGUAGE plpgsql AS $$

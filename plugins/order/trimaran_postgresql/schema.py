@@ -1,4 +1,4 @@
-"""The tables of a shared log, and the functions that change them.
+"""The tables of a shared log, and the migrations between their formats.
 
 There is no row that every append changes: while any long transaction runs in the database, such as a backup or a report,
 PostgreSQL keeps all versions of a row, and reading it would become slower with each. Batches are only inserted, and
@@ -22,7 +22,7 @@ from trimaran_postgresql import format4
 #: Members that were seen within this time are alive.
 ALIVE_S: Final = 3
 
-_FIRST: Final = """
+_TABLES: Final = """
 CREATE TABLE {s}.head (
   one boolean PRIMARY KEY DEFAULT true CHECK (one),
   format integer NOT NULL,
@@ -69,133 +69,10 @@ CREATE TABLE {s}.letters (
   data bytea NOT NULL
 );
 COMMENT ON TABLE {s}.letters IS 'trimaran: messages between processes; they may be lost';
-
--- The log from entry _after on. Data is left out of a batch that ends there, and of the one with this mark. Few batches
--- at a time: each may have a megabyte.
-CREATE FUNCTION {s}.read(_after bigint, _mark bigint) RETURNS TABLE (
-  term bigint, leader bigint, trimmed bigint, newest bigint,
-  last bigint, entries integer, batch_term bigint, mark bigint, data bytea
-) LANGUAGE plpgsql STABLE AS $$
-BEGIN
-  RETURN QUERY SELECT h.term, h.leader, h.trimmed, coalesce((SELECT b.last FROM {s}.batches b ORDER BY b.last DESC LIMIT 1), 0),
-    b.last, b.entries, b.term, b.mark, CASE WHEN b.last > _after AND b.mark <> _mark THEN b.data ELSE '' END
-  FROM {s}.head h LEFT JOIN LATERAL (
-    SELECT * FROM {s}.batches b WHERE b.last >= _after ORDER BY b.last LIMIT 32
-  ) b ON true ORDER BY b.last;
-END $$;
-
-CREATE FUNCTION {s}.append(_after bigint, _mark bigint, _entries integer, _data bytea, _sender text)
-RETURNS TABLE (
-  term bigint, leader bigint, trimmed bigint, newest bigint,
-  last bigint, entries integer, batch_term bigint, mark bigint, data bytea
-) LANGUAGE plpgsql AS $$
-DECLARE
-  _cluster bigint;
-BEGIN
-  IF current_setting('transaction_isolation') <> 'read committed' THEN
-    RAISE EXCEPTION 'the isolation level is "%"', current_setting('transaction_isolation') USING ERRCODE = 'TR002';
-  END IF;
-  IF current_setting('synchronous_commit') IN ('off', 'local') THEN
-    PERFORM set_config('synchronous_commit', 'on', true);
-  END IF;
-  SELECT h.cluster INTO _cluster FROM {s}.head h;
-  PERFORM pg_advisory_xact_lock(_cluster);
-  INSERT INTO {s}.batches SELECT
-    coalesce((SELECT b.last FROM {s}.batches b ORDER BY b.last DESC LIMIT 1), 0) + _entries,
-    _entries, h.term, _mark, _data
-    FROM {s}.head h
-    WHERE h.trimmed <= _after AND NOT EXISTS (SELECT FROM {s}.batches b WHERE b.mark = _mark);
-  IF FOUND THEN
-    PERFORM pg_notify('trimaran_' || _cluster, _sender);
-  ELSIF NOT EXISTS (SELECT FROM {s}.batches b WHERE b.mark = _mark) THEN
-    RAISE EXCEPTION 'entries after % have been trimmed', _after USING ERRCODE = 'TR001';
-  ELSE
-    -- The server may have crashed before its standby had the batch. Any write waits for all before it.
-    UPDATE {s}.head SET trimmed = head.trimmed;
-  END IF;
-  RETURN QUERY SELECT * FROM {s}.read(_after, _mark);
-END $$;
-
-CREATE FUNCTION {s}.attend(member bigint, alive interval) RETURNS SETOF bigint LANGUAGE plpgsql AS $$
-DECLARE
-  cluster bigint;
-BEGIN
-  PERFORM set_config('synchronous_commit', 'off', true);
-  INSERT INTO {s}.members VALUES (member, clock_timestamp())
-    ON CONFLICT (id) DO UPDATE SET seen = clock_timestamp();
-  IF NOT EXISTS (SELECT FROM {s}.members m JOIN {s}.head h ON m.id = h.leader WHERE m.seen > clock_timestamp() - alive)
-  THEN
-    SELECT h.cluster INTO cluster FROM {s}.head h;
-    PERFORM pg_advisory_xact_lock(cluster);
-    UPDATE {s}.head h SET term = h.term + 1, leader = member
-      WHERE NOT EXISTS (SELECT FROM {s}.members m WHERE m.id = h.leader AND m.seen > clock_timestamp() - alive);
-    IF FOUND THEN
-      PERFORM set_config('synchronous_commit', 'on', true);
-      DELETE FROM {s}.members WHERE seen < clock_timestamp() - interval '1 hour';
-      PERFORM pg_notify('trimaran_' || cluster, '');
-    END IF;
-  END IF;
-  RETURN QUERY SELECT m.id FROM {s}.members m WHERE m.seen > clock_timestamp() - alive;
-END $$;
-
-CREATE FUNCTION {s}.post(receivers bigint[], messages bytea[]) RETURNS void LANGUAGE plpgsql AS $$
-DECLARE
-  cluster bigint;
-BEGIN
-  PERFORM set_config('synchronous_commit', 'off', true);
-  SELECT h.cluster INTO cluster FROM {s}.head h;
-  -- Ids must become visible in their order: a reader continues after the last one it has seen.
-  PERFORM pg_advisory_xact_lock(cluster + 1);
-  INSERT INTO {s}.letters (receiver, data) SELECT * FROM unnest(receivers, messages);
-  PERFORM pg_notify('trimaran_' || cluster || '_' || receiver, '') FROM unnest(receivers) receiver;
-END $$;
 """
 
-#: `append` sends a notification only while a member wants one. Such members hold the advisory lock `cluster + 3` in shared
-#: mode. If `append` gets the exclusive lock, no member wants one. It keeps the lock until the commit, so a member that
-#: takes the shared lock later can read the batch.
-_SECOND: Final = """
-CREATE OR REPLACE FUNCTION {s}.append(_after bigint, _mark bigint, _entries integer, _data bytea, _sender text)
-RETURNS TABLE (
-  term bigint, leader bigint, trimmed bigint, newest bigint,
-  last bigint, entries integer, batch_term bigint, mark bigint, data bytea
-) LANGUAGE plpgsql AS $$
-DECLARE
-  _cluster bigint;
-BEGIN
-  IF current_setting('transaction_isolation') <> 'read committed' THEN
-    RAISE EXCEPTION 'the isolation level is "%"', current_setting('transaction_isolation') USING ERRCODE = 'TR002';
-  END IF;
-  IF current_setting('synchronous_commit') IN ('off', 'local') THEN
-    PERFORM set_config('synchronous_commit', 'on', true);
-  END IF;
-  SELECT h.cluster INTO _cluster FROM {s}.head h;
-  PERFORM pg_advisory_xact_lock(_cluster);
-  INSERT INTO {s}.batches SELECT
-    coalesce((SELECT b.last FROM {s}.batches b ORDER BY b.last DESC LIMIT 1), 0) + _entries,
-    _entries, h.term, _mark, _data
-    FROM {s}.head h
-    WHERE h.trimmed <= _after AND NOT EXISTS (SELECT FROM {s}.batches b WHERE b.mark = _mark);
-  IF FOUND THEN
-    IF NOT pg_try_advisory_xact_lock(_cluster + 3) THEN
-      PERFORM pg_notify('trimaran_' || _cluster, _sender);
-    END IF;
-  ELSIF NOT EXISTS (SELECT FROM {s}.batches b WHERE b.mark = _mark) THEN
-    RAISE EXCEPTION 'entries after % have been trimmed', _after USING ERRCODE = 'TR001';
-  ELSE
-    -- The server may have crashed before its standby had the batch. Any write waits for all before it.
-    UPDATE {s}.head SET trimmed = head.trimmed;
-  END IF;
-  RETURN QUERY SELECT * FROM {s}.read(_after, _mark);
-END $$;
-"""
-
-#: The functions keep their plans, and one that was made while the log was short would read all of it. Behind a pooler,
-#: members cannot prevent that for their sessions (session.py). Snapshots are compressed if the server has LZ4; its other
-#: method is too slow.
-_THIRD: Final = """
-ALTER FUNCTION {s}.append SET enable_seqscan = off SET jit = off;
-ALTER FUNCTION {s}.read SET enable_seqscan = off SET jit = off;
+#: Snapshots are compressed if the server has LZ4; its other method is too slow.
+_COMPRESSION: Final = """
 DO $$ BEGIN
   IF EXISTS (SELECT FROM pg_settings WHERE name = 'default_toast_compression' AND 'lz4' = ANY (enumvals)) THEN
     ALTER TABLE {s}.snapshot_parts ALTER data SET STORAGE EXTENDED;
@@ -209,9 +86,9 @@ _WHOLE: Final = (
     "WHERE conname = 'snapshot_parts_index_fkey' AND connamespace = to_regnamespace(quote_ident(%s))"
 )
 
-#: The scripts that lead from one format to the next. A new log runs all of them, an older one those that it lacks. They
-#: share no text, so that a later change cannot alter a script that was released.
-SCRIPTS: Final = (_FIRST, _SECOND, _THIRD, format4.SCRIPT)
+#: The script that leads to each format; format 2 changed no table. A new log runs all of them, and an older one those
+#: that it lacks.
+SCRIPTS: Final = {1: _TABLES, 3: _COMPRESSION, 4: format4.SCRIPT}
 
 _HEAD: Final = "SELECT FROM pg_tables WHERE schemaname = {name} AND tablename = 'head'"
 
@@ -244,13 +121,14 @@ def prepare(connection: Connection[Any], schema: str, new_cluster: int) -> int:
 
     Raises SharedLogError for a newer format, and AwayError while the schema is being restored.
     """
+    newest = max(SCRIPTS)
     while True:
         found, cluster = _inspect(connection, schema)
-        if found == len(SCRIPTS):
+        if found == newest:
             return cluster
-        if found > len(SCRIPTS):
+        if found > newest:
             raise SharedLogError(
-                f'the schema "{schema}" has format {found}; this build supports up to {len(SCRIPTS)}: upgrade trimaran'
+                f'the schema "{schema}" has format {found}; this build supports up to {newest}: upgrade trimaran'
             )
         try:
             connection.execute(_migration(schema, found, new_cluster), prepare=False)
@@ -277,9 +155,9 @@ def _migration(schema: str, found: int, new_cluster: int) -> sql.Composed:
     """One query, which the server runs as one transaction without waiting for the client while it holds locks."""
     s = sql.Identifier(schema)
     begin = sql.SQL(_MIGRATE).format(s=s, name=schema, found=found, head=sql.SQL(_HEAD).format(name=schema))
-    scripts = [sql.SQL(script).format(s=s) for script in SCRIPTS[found:]]
+    scripts = [sql.SQL(script).format(s=s) for number, script in SCRIPTS.items() if number > found]
     if found:
-        end = sql.SQL("UPDATE {s}.head SET format = {}").format(len(SCRIPTS), s=s)
+        end = sql.SQL("UPDATE {s}.head SET format = {}").format(max(SCRIPTS), s=s)
     else:
-        end = sql.SQL("INSERT INTO {s}.head (format, cluster) VALUES ({}, {})").format(len(SCRIPTS), new_cluster, s=s)
+        end = sql.SQL("INSERT INTO {s}.head (format, cluster) VALUES ({}, {})").format(max(SCRIPTS), new_cluster, s=s)
     return sql.SQL(";\n").join([begin, *scripts, end])

@@ -35,8 +35,7 @@ ALL_SAMPLES = [*samples.SAMPLES, killed_cluster.SAMPLE, *WRITERS]
 @click.command()
 @click.argument("commit")
 @click.argument("wanted", nargs=-1, type=click.Choice(ALL_SAMPLES))
-@click.option("--backup/--no-backup", default=True, help="Also record a continuous backup, which needs 0.3.0.")
-def main(commit, wanted, backup):
+def main(commit, wanted):
     with tempfile.TemporaryDirectory() as name:
         checkout, folder = released_build(Path(name, "release"), commit), Path(name, "samples")
         surface, archive = HERE / f"{commit}.txt", HERE / f"{commit}.tar.gz"
@@ -47,12 +46,12 @@ def main(commit, wanted, backup):
             subprocess.run(["tar", "-xzf", archive, "-C", folder], check=True)
         for sample in wanted or ALL_SAMPLES:
             if not (folder / sample).exists():
-                _record(checkout, folder / sample, sample, backup)
+                _record(checkout, folder / sample, sample)
         options = ["--owner=0", "--group=0", "--numeric-owner", *(f"--exclude={each}" for each in NOT_DATA)]
         subprocess.run(["tar", "-czf", archive, *options, "-C", folder, "."], check=True)
 
 
-def _record(checkout, folder, sample, backup):
+def _record(checkout, folder, sample):
     if sample in WRITERS:
         _run(checkout, WRITERS[sample].__name__, folder)
     elif sample == killed_cluster.SAMPLE:
@@ -62,7 +61,7 @@ def _record(checkout, folder, sample, backup):
             _record_member(checkout, folder, sample, *samples.database_flags(postgres))
             samples.save_database(postgres, folder)
     else:
-        _record_member(checkout, folder, sample, has_archive=backup and sample in samples.BACKED_UP)
+        _record_member(checkout, folder, sample)
 
 
 def _record_cluster(checkout, folder):
@@ -86,17 +85,18 @@ def _record_cluster(checkout, folder):
     (folder / "expected.json").write_text(json.dumps(expected))
 
 
-def _record_member(checkout, folder, sample, *settings, has_archive=False):
+def _record_member(checkout, folder, sample, *settings):
     folder.mkdir(parents=True)
     archive = folder / "archive"
+    is_backed_up = sample in samples.BACKED_UP
     if sample == "encrypted":
         _run(checkout, "trimaran", "encryption", "add-key", folder / "data.key")
     server = samples.member(
-        folder, sample, *settings, *["--backup-url", str(archive), "--backup-interval", "1s"] * has_archive
+        folder, sample, *settings, *["--backup-url", str(archive), "--backup-interval", "1s"] * is_backed_up
     )
     _use_release(server, checkout)
     with running(server):
-        if has_archive:
+        if is_backed_up:
             archived(archive)  # so that the writes are in files of changes, not in the first snapshot
         with trimaran.connect_blocking(server.url) as client:
             samples.enable_auth(client)
@@ -107,9 +107,8 @@ def _record_member(checkout, folder, sample, *settings, has_archive=False):
             if sample == "queue":
                 _run(checkout, "tests.compatibility.released.jobs", server.url, samples.PASSWORDS["root"])
             expected["last"] = samples.contents(client)
-        if has_archive:
+        if is_backed_up:
             archived(archive)
-        if sample in samples.BACKED_UP:
             flags = ["--endpoints", server.url, "--user", f"root:{samples.PASSWORDS['root']}"]
             flags += ["--encryption-key-file", folder / "data.key"] * (sample == "encrypted")
             _run(checkout, "trimaran", "snapshot", "save", folder / "snapshot.db", *flags)

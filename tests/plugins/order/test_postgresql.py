@@ -113,12 +113,12 @@ def test_an_older_schema_is_migrated_and_keeps_its_data(postgres: Postgres, monk
     log.attend(1)
     log.append(0, 7, 2, b"data")
     log.close()
-    monkeypatch.setattr(schema, "SCRIPTS", (*schema.SCRIPTS, "ALTER TABLE {s}.head ADD COLUMN new integer"))
+    monkeypatch.setattr(schema, "SCRIPTS", schema.SCRIPTS | {99: "ALTER TABLE {s}.head ADD COLUMN new integer"})
     again = opened(postgres.dsn(), "older")
     assert again.cluster_id == log.cluster_id
     assert [batch.data for batch in again.read(0).batches] == [b"data"]
     again.close()
-    assert postgres.sql("SELECT format, new FROM older.head") == [(len(schema.SCRIPTS), None)]
+    assert postgres.sql("SELECT format, new FROM older.head") == [(99, None)]
 
 
 def test_members_turn_off_notifications_while_many_clients_write(

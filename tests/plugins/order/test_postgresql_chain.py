@@ -1,9 +1,8 @@
-"""The hash chain in PostgreSQL: lost histories, damaged rows, its addition to a schema, and members of release 0.3.0."""
+"""The hash chain in PostgreSQL: lost histories, damaged rows, and its addition to a schema."""
 
 from __future__ import annotations
 
 import subprocess
-import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from functools import partial
@@ -11,30 +10,27 @@ from functools import partial
 import psycopg
 import pytest
 
-from tests.compatibility.released.released_build import package_path, released_build
 from tests.plugins.frontend.etcd.gateway.postgres import postgres_programs
+from tests.plugins.order.old_schemas import create_old_schema
 from tests.plugins.order.server import Postgres, opened, pgbouncer
-from tests.servers import child_environment
 from tests.system.cluster.harness import cluster_of, events, wait_for
 from tests.system.cluster.history import eventually
 from trimaran.hooks.order import AwayError, ChainedPosition, SharedLogError, TrimmedError, chain_of
 from trimaran_encrypted.cipher import new_key
 from trimaran_encrypted.key_file import KeyFile, write_key_file
-from trimaran_postgresql import schema
 from trimaran_postgresql.chain import add_chain
 
 pytestmark = [pytest.mark.long, pytest.mark.cluster]
 
 
 def append_unchained(postgres: Postgres, name: str, *marks: int) -> None:
-    """As a member of release 0.3.0 does."""
+    """As a member from before the chain does."""
     for mark in marks:
         postgres.sql(f"CALL {name}.append_batch(0, {mark}, 2, 'old', '', NULL)")
 
 
 def create_unchained(postgres: Postgres, name: str) -> None:
-    with psycopg.connect(postgres.dsn(), autocommit=True) as connection:
-        schema.prepare(connection, name, 77)
+    create_old_schema(postgres, name, 4)
 
 
 def chains(postgres: Postgres, name: str) -> list[int]:
@@ -174,36 +170,3 @@ def test_a_restored_dump_has_the_same_chain(postgres: Postgres) -> None:
     subprocess.run(restore, input=dump, check=True, capture_output=True)
     append_unchained(postgres, "dumped", 3)
     assert chains(postgres, "dumped") == before
-
-
-#: Opens the log, and then appends, saves a snapshot and trims for each line of its input.
-RELEASED_MEMBER = """
-import sys
-from trimaran.hooks.order import Position, SharedLogOptions
-from trimaran_postgresql import PostgresqlOptions, open_log
-from trimaran_testing.recording import KeptLog
-
-log = open_log(SharedLogOptions(KeptLog(), PostgresqlOptions(sys.argv[1], "released")))
-for line in sys.stdin:
-    mark = int(line)
-    last = log.append(log.read(0).last, mark, 1, b"old").last
-    assert not hasattr(log.read(last).batches[0], "chain")
-    assert log.save(Position(last, 0, mark), iter([b"state"]))
-    log.trim(1)
-    print(log.load(len).index, *[batch.data.decode() for batch in log.read(0).batches], flush=True)
-log.close()
-"""
-
-
-def test_release_0_3_0_keeps_running_and_starts_on_a_schema_with_the_chain(postgres: Postgres, tmp_path) -> None:
-    environment = {**child_environment(), "PYTHONPATH": package_path(released_build(tmp_path / "old", "8697483"))}
-    command = [sys.executable, "-c", RELEASED_MEMBER, postgres.dsn()]
-    with subprocess.Popen(command, env=environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as old:
-        print(1, file=old.stdin, flush=True)
-        assert old.stdout.readline() == "1 old\n"
-        with closing(opened(postgres.dsn(), "released")) as log:
-            log.append(1, 2, 1, b"new")
-        assert old.communicate("3\n")[0] == "3 old new old\n"
-    assert subprocess.check_output(command, env=environment, input="4\n", text=True) == "4 old new old old\n"
-    with closing(opened(postgres.dsn(), "released")) as log:
-        assert chain_of(log.load(len)) == log.read(0).batches[3].chain != 0

@@ -7,10 +7,10 @@ from contextlib import closing, nullcontext
 import psycopg
 import pytest
 
+from tests.plugins.order.old_schemas import create_old_schema
 from tests.plugins.order.server import opened, pgbouncer, postgres_programs
 from tests.system.cluster.harness import wait_for
 from trimaran.hooks.order import Position, SharedLogError
-from trimaran_postgresql import schema
 
 pytestmark = pytest.mark.long
 
@@ -35,12 +35,10 @@ def definitions(postgres, name):
     return postgres.sql(query)
 
 
-@pytest.mark.parametrize("number", [1, 2, 3, 4])
+@pytest.mark.parametrize("number", [3, 4])
 def test_renamed_schema_of_an_earlier_release_keeps_its_own_data(postgres, number):
-    with psycopg.connect(postgres.dsn(), autocommit=True) as old, pytest.MonkeyPatch.context() as earlier:
-        earlier.setattr(schema, "SCRIPTS", schema.SCRIPTS[:number])
-        schema.prepare(old, "a", 77)
-        old.execute("SELECT a.append(0, 7, 1, 'kept', ''); ALTER SCHEMA a RENAME TO b")
+    create_old_schema(postgres, "a", number)
+    postgres.sql("SELECT a.append(0, 7, 1, 'kept', ''); ALTER SCHEMA a RENAME TO b")
     append(postgres.dsn(), "a", b"fresh")
     assert append(postgres.dsn(), "b", b"1") == [b"kept", b"1"]
     assert append(postgres.dsn(), "a", b"2") == [b"fresh", b"2"]

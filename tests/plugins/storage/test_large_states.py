@@ -1,15 +1,12 @@
 """What the built-in state stores do for values that do not fit in memory, beyond the contract."""
 
 import sqlite3
-import subprocess
-import sys
 import tracemalloc
 from contextlib import closing
 from dataclasses import replace
 
 import pytest
 
-from tests.compatibility.released.released_build import package_path, released_build
 from tests.plugins.storage.batches import record as key_value
 from trimaran.disk import space
 from trimaran.hooks.storage import StorageCorruptError, StorageError
@@ -22,17 +19,6 @@ from trimaran_sqlite import state as sqlite_state
 from trimaran_testing.storage import batch_of, content_of, record
 
 MIB = 1 << 20
-#: Appends a record, drops another, and defragments.
-WRITES = """
-import pathlib, sys, trimaran_sqlite
-from trimaran_testing.storage import batch_of, record
-assert not hasattr(trimaran_sqlite.SqliteState, "index_records")
-store = trimaran_sqlite.SqliteState(pathlib.Path(sys.argv[1]))
-assert len(store.revisions((0, 0), 5000)) == 2000
-store.commit(batch_of([record(5000)], dropped=[(2, 0)]))
-store.defragment()
-store.close()
-"""
 
 
 @pytest.fixture
@@ -173,16 +159,6 @@ class TestCoveringIndex:
                 store.defragment()
             store.commit(batch_of([record(5000)]))
             assert not has_index(path)
-
-    @pytest.mark.long
-    def test_previous_release_writes_a_new_file_and_keeps_it_up_to_date(self, path):
-        with closing(SqliteState(path)) as store:
-            fill(store, 2000, 2000)
-        older = released_build(path.parent / "older", "401bb02")
-        subprocess.run([sys.executable, "-c", WRITES, path], env={"PYTHONPATH": package_path(older)}, check=True)
-        assert has_index(path)
-        with closing(SqliteState(path)) as store:
-            assert [each.main for each in store.index_records((0, 0), 5000)] == [*range(3, 2002), 5000]
 
 
 def test_values_of_2_kb_share_pages(path):

@@ -8,8 +8,6 @@ from __future__ import annotations
 import os
 import shutil
 import sqlite3
-import subprocess
-import sys
 from contextlib import closing
 from operator import ne
 from pathlib import Path
@@ -17,9 +15,7 @@ from random import Random
 
 import pytest
 
-from tests.compatibility.released.released_build import package_path, released_build
 from tests.seeds import fault_seed
-from tests.servers import child_environment
 from trimaran.hooks.storage import LogContents, LogStore, StorageCorruptError, StorageForeignError
 from trimaran.order import Entry, EntryKind, HardState
 from trimaran_lmdb.log import LmdbLog
@@ -179,46 +175,3 @@ def test_a_count_of_writes_that_is_outdated_or_foreign_is_ignored(tmp_path: Path
     for count in (outdated, (tmp_path / "other" / "log-writes").read_bytes(), b""):
         (tmp_path / "log-writes").write_bytes(count)
         assert loaded(kind, tmp_path).entries == run_of(1, 9)
-
-
-#: Runs its last argument on the log.
-RELEASED_WRITER = """
-import sys
-from pathlib import Path
-from trimaran.order import HardState
-from trimaran_lmdb.log import LmdbLog
-from trimaran_sqlite.log import SqliteLog
-from trimaran_testing.storage import run_of
-
-log = LmdbLog(Path(sys.argv[2])) if sys.argv[1] == "lmdb" else SqliteLog(Path(sys.argv[2]) / "log.db")
-assert not hasattr(log, "_seal")
-log.load()
-eval(sys.argv[3])
-log.close()
-"""
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("kind", ["sqlite", "lmdb"])
-def test_a_log_passes_between_release_0_3_0_and_this_one(tmp_path: Path, kind: str) -> None:
-    environment = {**child_environment(), "PYTHONPATH": package_path(released_build(tmp_path / "old", "8697483"))}
-    path = tmp_path / "data"
-    path.mkdir()
-    steps = [
-        ("log.append(run_of(1, 9), HardState(1, 1, 1))", HardState(1, 1, 1), range(1, 10)),
-        ("log.append(run_of(8, 8), None)", HardState(1, 1, 1), range(1, 9)),
-        ("log.append([], HardState(2, 2, 2))", HardState(2, 2, 2), range(1, 10)),
-        ("log.compact(4, 1)", HardState(2, 2, 2), range(5, 11)),
-        ("log.reset(20, 1, HardState(3, 3, 20))", HardState(3, 3, 20), range(21, 21)),
-    ]
-    for call, hard_state, indices in steps:
-        subprocess.run([sys.executable, "-c", RELEASED_WRITER, kind, path, call], env=environment, check=True)
-        with closing(OPENERS[kind](path)) as log:
-            contents = log.load()
-            assert (contents.hard_state, [entry.index for entry in contents.entries]) == (hard_state, list(indices))
-            log.append(run_of(indices.stop, indices.stop), None)
-        assert len(loaded(kind, path).entries) == len(indices) + 1
-    if kind == "sqlite":
-        change_sqlite(path, "DELETE FROM entries")
-        with pytest.raises(StorageCorruptError, match="checksum mismatch"):
-            loaded(kind, path)
