@@ -18,7 +18,7 @@ NOT_SYNCED = {"            fsync_data(fd)\n": ""}
 MEMBERS_EXPIRE = '            database.execute("REPLACE INTO members VALUES (?, ?)", [member, now])\n'
 APPENDED = "            return self._view(database, after)\n\n    def read"
 READ = '            database.execute("BEGIN")  #'
-#: `ordered_storage` prevents these, so they are made in the template of 0.7, whose state has the full interface.
+#: `ordered_storage` prevents these, so they are made in full_state/, which implements `StateStore` itself.
 IN_A_FULL_STATE = {
     "batches that reach the disk in any order",
     "an install that overwrites the old content in place",

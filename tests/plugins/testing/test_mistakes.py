@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 import threading
 from pathlib import Path
 
@@ -12,7 +13,6 @@ import trimaran_testing.frontend
 import trimaran_testing.loop
 import trimaran_testing.order
 import trimaran_testing.transport_tests
-from tests.compatibility.released.released_build import released_build
 from tests.plugins.testing.broken_logs import OUTAGE_MISTAKES, OutageContract
 from tests.plugins.testing.generated import generated
 from tests.plugins.testing.late_log import LateLog, LateServer
@@ -25,9 +25,10 @@ from trimaran_testing.loop import open_sockets
 from trimaran_testing.storage import StorageContract, Stores
 
 
-def use_the_templates_of_07(folder, monkeypatch):
-    release = released_build(folder / "release", "f73f774")
-    monkeypatch.setattr(scaffold, "_TEMPLATES", release / "plugins/commands/trimaran_cli/templates")
+def use_the_full_state(folder, monkeypatch):
+    templates = shutil.copytree(scaffold._TEMPLATES, folder / "templates")
+    shutil.copytree(Path(__file__).with_name("full_state"), templates / "storage", dirs_exist_ok=True)
+    monkeypatch.setattr(scaffold, "_TEMPLATES", templates)
 
 
 @pytest.mark.parametrize("mistake", MISTAKES)
@@ -39,7 +40,7 @@ def test_a_mistake_is_detected(mistake: str, tmp_path: Path, monkeypatch: pytest
     monkeypatch.setattr(trimaran_testing.order, "_SOON_S", 2.0)
     kind, changes, test = MISTAKES[mistake]
     if mistake in IN_A_FULL_STATE:
-        use_the_templates_of_07(tmp_path, monkeypatch)
+        use_the_full_state(tmp_path, monkeypatch)
     (tmp_path / "package").mkdir()
     (tmp_path / "data").mkdir()
     suite = generated(kind, changes, tmp_path / "package")
@@ -62,7 +63,7 @@ def test_the_plugin_without_mistakes_passes_the_same_tests(kind: str, tmp_path: 
 
 @pytest.mark.parametrize("test", sorted({MISTAKES[mistake][2] for mistake in IN_A_FULL_STATE}))
 def test_the_full_state_without_mistakes_passes_the_same_tests(test: str, tmp_path: Path, monkeypatch) -> None:
-    use_the_templates_of_07(tmp_path, monkeypatch)
+    use_the_full_state(tmp_path, monkeypatch)
     (tmp_path / "data").mkdir()
     run(generated("storage", {}, tmp_path / "package"), test, tmp_path / "data")
 

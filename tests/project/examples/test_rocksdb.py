@@ -6,6 +6,7 @@ import shutil
 import subprocess
 import sys
 from contextlib import closing
+from pathlib import Path
 
 import pytest
 
@@ -62,27 +63,18 @@ def test_member_keeps_its_data_through_kills(example, tmp_path):
     assert list(tmp_path.rglob("*.sst"))
 
 
-def test_directory_opens_with_the_example_of_the_previous_release_and_back(tmp_path):
-    def opened(source):
-        (file := tmp_path / f"example{len(list(tmp_path.glob('*.py')))}.py").write_text(source)
-        return closing(runpy.run_path(str(file))["trimaran_storage"]().open_state(options_for(tmp_path)))
-
-    file = "docs/examples/rocksdb_storage/trimaran_rocksdb.py"
-    shown = subprocess.run(
-        ["git", "show", f"f73f774:{file}"], cwd=REPOSITORY, capture_output=True, text=True, check=False
-    )
-    if shown.returncode:
-        pytest.skip("this checkout lacks the history")
-    old, new = shown.stdout, (REPOSITORY / file).read_text()
-    records, pairs = [], []
-    for main, source in enumerate((old, new, old, new, old, new), 2):
-        with opened(source) as state:
-            assert content_of(state.snapshot()) == ({"b": pairs} if pairs else {}, records)
-            assert source is old or state.size().in_use // 100_000 == len(records)
-            records.append(record(main, size=100_000))
-            pairs.append((b"%d" % main * 600, b""))
-            state.commit(batch_of(records[-1:], {"b": dict(pairs[-1:])}))
-            state.defragment() if main > 4 else state.sync()
+def test_directory_of_the_example_of_release_0_7_opens_and_accepts_writes(tmp_path):
+    """That example had its own encoding, before `ordered_storage`. It wrote revisions 2 and 3, and defragmented between."""
+    subprocess.run(["tar", "-xzf", Path(__file__).with_name("rocksdb-0.7.tar.gz"), "-C", tmp_path], check=True)
+    plugin = runpy.run_path(str(REPOSITORY / "docs/examples/rocksdb_storage/trimaran_rocksdb.py"))["trimaran_storage"]()
+    records = [record(main, size=100_000) for main in range(2, 7)]
+    pairs = [(b"%d" % main * 600, b"") for main in range(2, 7)]
+    for stored in (2, 3, 4):
+        with closing(plugin.open_state(options_for(tmp_path))) as state:
+            assert content_of(state.snapshot()) == ({"b": pairs[:stored]}, records[:stored])
+            assert state.size().in_use // 100_000 == stored
+            state.commit(batch_of([records[stored]], {"b": dict([pairs[stored]])}))
+            state.defragment() if stored > 2 else state.sync()
 
 
 def test_database_that_has_lost_a_file_is_refused_and_kept(tmp_path):
