@@ -6,7 +6,6 @@ from trimaran_testing import KernelContract, StorageContract, Stores, open_wrapp
 
 class TestStorage(StorageContract):
     start_method = "spawn"  # RocksDB has background threads
-    check_operations = True
 
     def open(self, path: Path) -> Stores:
         return open_wrapped(Wrapper(), path, "rocksdb")
@@ -15,4 +14,3 @@ class TestStorage(StorageContract):
 class TestKernel(KernelContract):
     start_method = "spawn"
     storage = "rocksdb"
-    check_operations = True

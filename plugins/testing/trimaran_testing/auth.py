@@ -42,7 +42,6 @@ from trimaran.hooks.loader import PluginError, make_options
 from trimaran_testing.loop import LongestTurn, check_turns
 from trimaran_testing.promises import CLOSERS, equal, fail, promised, short
 from trimaran_testing.recording import KeptLog
-from trimaran_testing.renamed import RenamedTests
 
 #: User names. etcd accepts any non-empty name.
 _USERS = ("root", "alice", "Alice", "a b", "o'brien@example.org", 'quo"te\\', "zoë", "名前", "\U0001f511", "n" * 256)
@@ -115,7 +114,7 @@ class _Member(NamedTuple):
         return [opener for opener in map(self.opener, _SUITES) if opener is not None]
 
 
-class AuthContract(RenamedTests, ABC):
+class AuthContract(ABC):
     """The common part of the suites. Subclass the suites below that apply to the plugin."""
 
     @abstractmethod

@@ -50,7 +50,6 @@ from trimaran_testing.frontend_member import (
 )
 from trimaran_testing.loop import check_turns, open_sockets, until_closed
 from trimaran_testing.promises import equal, fail, promised, short
-from trimaran_testing.renamed import RenamedTests
 
 #: A test that takes longer than this has hung.
 _DEADLINE_S = 60.0
@@ -125,7 +124,7 @@ class Wire(NamedTuple):
     connect: Callable[[str], Awaitable[trio.abc.Stream]] = connect_tcp
 
 
-class FrontendContract(RenamedTests, ABC):
+class FrontendContract(ABC):
     """Each test has its own member and frontend."""
 
     @abstractmethod

@@ -1,8 +1,8 @@
 """Hands a test's work over to a new interpreter, with the state that its fixtures have prepared.
 
 The child imports each module from the file that the test's process used, so pytest's import mode does not matter.
-It gets the suite's attributes, those of its classes and their modules, active patches, and the data of the modules
-that the suite refers to. Fixtures do not run again, because they may start servers.
+It gets the suite's attributes, those of its classes and their modules, and active patches. Other modules are as their
+import leaves them. Fixtures do not run again, because they may start servers.
 """
 
 from __future__ import annotations
@@ -12,49 +12,40 @@ import os
 import pickle
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
-from importlib.machinery import ModuleSpec, SourceFileLoader
+from contextlib import suppress
+from importlib.machinery import ModuleSpec
 from importlib.util import spec_from_file_location
 from types import ModuleType
 from typing import Any
 
-from trimaran_testing.configured import configured_modules
-from trimaran_testing.module_data import copy_module, restore_parts
 from trimaran_testing.pickling import NotTransferableError, dumps, loads
 
 #: By module name: its file, and its folders if it is a package.
 _Places = dict[str, tuple[str | None, list[str] | None]]
-#: The module and the name of a global that is the same object.
-_Home = tuple[str, str]
 _MISSING = object()
 
 
 def pack(suite: object, work: Callable[..., None]) -> bytes:
     """Raises NotTransferableError, or any error of pickle."""
-    tests = [each for each in _owners(suite) if isinstance(each, ModuleType)]
-    modules = {each.__name__: pickle.dumps(copy_module(each)) for each in configured_modules(tests)}
-    homes = {id(value): (module, name) for module in modules for name, value in list(vars(sys.modules[module]).items())}
-    attributes = [each for owner in _owners(suite) for each in _attributes(owner, homes)]
+    attributes = [each for owner in _owners(suite) for each in _attributes(owner)]
     state = dumps((attributes, list(_patches()))), dumps(work)
-    return pickle.dumps((os.getcwd(), dict(os.environ), sys.path, _places(), modules, *state))
+    return pickle.dumps((os.getcwd(), dict(os.environ), sys.path, _places(), *state))
 
 
-def unpack(data: bytes) -> tuple[Any, list[str]]:
-    """Prepare this process. Returns the work, and the names of the values that could not be copied."""
-    folder, environment, sys.path[:], places, modules, state, work = loads(data)
+def unpack(data: bytes) -> Any:
+    """Prepare this process, and return the work."""
+    folder, environment, sys.path[:], places, state, work = loads(data)
     os.chdir(folder)
     os.environ.clear()
     os.environ.update(environment)
-    pending = _PendingData(modules)
-    sys.meta_path[:] = [_FileFinder(places, pending), *sys.meta_path, _PackageFinder(places, pending)]
-    with pending.importing():
-        attributes, patches = loads(state)
+    sys.meta_path[:] = [_FileFinder(places), *sys.meta_path, _PackageFinder(places)]
+    attributes, patches = loads(state)
     for attribute in attributes:
         _restore(*attribute)
     for owner, name, value in patches:
         setattr(owner, name, value)
     os.environ.update(environment)  # importing the test's module may have changed it
-    return loads(work), pending.lost
+    return loads(work)
 
 
 def _owners(suite: object) -> list[object]:
@@ -64,9 +55,7 @@ def _owners(suite: object) -> list[object]:
     return [*dict.fromkeys(sys.modules[each.__module__] for each in classes), *classes]
 
 
-def _attributes(
-    owner: object, homes: dict[int, _Home]
-) -> Iterator[tuple[object, str, str, bytes | None, _Home | None]]:
+def _attributes(owner: object) -> Iterator[tuple[object, str, str, bytes | None]]:
     for name, value in list(vars(owner).items()):
         if name.startswith(("__", "@", "_abc_", "_pytest", "pytestmark")):
             continue
@@ -76,23 +65,15 @@ def _attributes(
             raise
         except Exception:
             data = None  # importing the module must create it again
-        yield owner, name, _kind(value), data, homes.get(id(value))
+        yield owner, name, _kind(value), data
 
 
-def _restore(owner: object, name: str, kind: str, data: bytes | None, home: _Home | None) -> None:
+def _restore(owner: object, name: str, kind: str, data: bytes | None) -> None:
     imported = vars(owner).get(name, _MISSING)
     if data is None:
         if _kind(imported) != kind or _is_picklable(imported):
             raise NotTransferableError(f"cannot pickle {name} of {owner}")
         return
-    with suppress(Exception):
-        if (
-            home
-            and _kind(imported) == kind
-            and kind not in ("bool", "int")
-            and imported is vars(sys.modules[home[0]]).get(home[1])
-        ):
-            return  # restored with that module
     with suppress(Exception):
         if imported is not _MISSING and dumps(imported) == data:
             return  # keeps the identity of sentinels
@@ -142,47 +123,15 @@ def _places() -> _Places:
     return places
 
 
-class _PendingData:
-    """The data of modules that the child has not imported yet. It may never need them, and imports have side effects."""
-
-    def __init__(self, modules: dict[str, bytes]) -> None:
-        self.modules = modules
-        self.lost: list[str] = []
-        self._depth = 0
-
-    @contextmanager
-    def importing(self) -> Iterator[None]:
-        """Restores after the outermost import, when all classes exist and no import can overwrite the data."""
-        self._depth += 1
-        try:
-            yield
-            while self._depth == 1 and (name := next((each for each in self.modules if each in sys.modules), None)):
-                self.lost += restore_parts(sys.modules[name], loads(self.modules.pop(name)), name)
-        finally:
-            self._depth -= 1
-
-
-class _RestoringLoader(SourceFileLoader):
-    def __init__(self, name: str, file: str, pending: _PendingData) -> None:
-        super().__init__(name, file)
-        self._pending = pending
-
-    def exec_module(self, module: ModuleType) -> None:
-        with self._pending.importing():
-            super().exec_module(module)
-
-
 class _FileFinder:
-    def __init__(self, places: _Places, pending: _PendingData) -> None:
+    def __init__(self, places: _Places) -> None:
         self._places = places
-        self._pending = pending
 
     def find_spec(self, name: str, *_: object) -> ModuleSpec | None:
         file, folders = self._places.get(name, (None, None))
         if file is None or not os.path.isfile(file):
             return None
-        loader = _RestoringLoader(name, file, self._pending) if name in self._pending.modules else None
-        return spec_from_file_location(name, file, loader=loader, submodule_search_locations=folders)
+        return spec_from_file_location(name, file, submodule_search_locations=folders)
 
 
 class _PackageFinder(_FileFinder):

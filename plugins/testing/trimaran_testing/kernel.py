@@ -18,6 +18,7 @@ from __future__ import annotations
 import shutil
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import closing
+from dataclasses import fields
 from functools import partial
 from pathlib import Path
 from typing import Any, ClassVar
@@ -41,8 +42,7 @@ from trimaran_settings.keywords import resolve
 from trimaran_testing.cluster import LocalCluster, QuietLog, launch_cluster, open_cluster
 from trimaran_testing.promises import equal, fail
 from trimaran_testing.recording import KeptLog
-from trimaran_testing.renamed import RenamedTests
-from trimaran_testing.spawned import forks_if_needed, spawned
+from trimaran_testing.spawned import spawned
 from trimaran_tools.check import check_data_dir
 from trimaran_tools.restore import run_restore
 from trimaran_tools.snapshot_file import RestoreError
@@ -56,15 +56,13 @@ _KILLS = 3
 _DAMAGED_BYTES = 32
 
 
-class KernelContract(RenamedTests):
+class KernelContract:
     """Subclass it with `storage` or `settings`. Each test has its own node."""
 
     storage: ClassVar[str | StoragePlugin] = "sqlite"
     #: The backend for the log; "" selects the default for `storage`.
     log_storage: ClassVar[str | StoragePlugin] = ""
     plugin_options: ClassVar[Mapping[str, Mapping[str, Any]]] = {}
-    #: Also test a restore, a rejoin and a repair. A backend on a server passes them if it uses the directory's ID.
-    check_operations: ClassVar[bool] = False
 
     def settings(self, folder: Path) -> dict[str, Any]:
         """Settings for a node with its data in `folder`. The same folder always gives the same member.
@@ -218,7 +216,6 @@ class KernelContract(RenamedTests):
         self._run(tmp_path / "data", compare)
         self._expect_sound(tmp_path / "data")
 
-    @forks_if_needed
     def test_killed_node_keeps_acknowledged_writes(self, tmp_path: Path) -> None:
         self._check_on_disk()
         path = tmp_path / "data"
@@ -267,18 +264,17 @@ class KernelContract(RenamedTests):
         trio.run(main)
 
     def _member_settings(self, folder: Path, member: str) -> dict[str, Any]:
-        return {name: value for name, value in self.settings(folder / member).items() if name != "data_dir"}
+        """The fields of NodeConfig that `settings` changes, because a local cluster takes fields, not keywords."""
+        config, default = resolve(self.settings(folder / member)).config, resolve({}).config
+        names = [each.name for each in fields(config) if each.name != "data_dir"]
+        changed = {name: getattr(config, name) for name in names if getattr(config, name) != getattr(default, name)}
+        return changed | {"storage": config.storage}  # the cluster's own default is memory
 
     # --- operations
 
-    def _check_operations(self) -> None:
-        if not self.check_operations:
-            raise SkipTest("set check_operations = True to test a restore, a rejoin and a repair")
-        self._check_on_disk()
-
     def test_restore_replaces_a_directory_and_keeps_the_old_data(self, tmp_path: Path) -> None:
         """As in `trimaran cluster restore`, the old directory is moved aside, and the settings stay the same."""
-        self._check_operations()
+        self._check_on_disk()
         path, snapshot, seen = tmp_path / "data", tmp_path / "snapshot.db", {}
 
         async def fill(node: EmbeddedNode) -> None:
@@ -321,7 +317,7 @@ class KernelContract(RenamedTests):
         self, folder: Path, launch: Callable[[LocalCluster, int], Awaitable[None]], repairs: int
     ) -> None:
         """Stop m3 of three members. After `launch`, it must have the same data as the others."""
-        self._check_operations()
+        self._check_on_disk()
         log = KeptLog()
 
         async def main() -> None:

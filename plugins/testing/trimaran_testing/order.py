@@ -48,10 +48,9 @@ from trimaran.hooks.order import (
 from trimaran.order import interface as consensus_seam
 from trimaran_testing.power import PowerCut
 from trimaran_testing.promises import equal, fail, promised, short
-from trimaran_testing.renamed import RenamedTests
 from trimaran_testing.sim.plan_types import RunSettings
 from trimaran_testing.sim.run import run
-from trimaran_testing.spawned import forks_if_needed, spawned
+from trimaran_testing.spawned import spawned
 
 #: The timeout for anything that the contract says happens "soon". Only a broken plugin reaches it.
 _SOON_S = 30.0
@@ -65,7 +64,7 @@ _RACING_CALLS = 200
 _BEST_EFFORT = ("leave", "post", "wait", "save", "trim")
 
 
-class SharedLogContract(RenamedTests):
+class SharedLogContract:
     """Subclass it with `open`. Override `later`, `unreachable` and `unresponsive` too, or their tests are skipped.
 
     Attributes:
@@ -185,7 +184,6 @@ class SharedLogContract(RenamedTests):
             equal(batch.data, data, "data")
 
     @promised(seam.SharedLog.append, "on return it is as safe as the log promises")
-    @forks_if_needed
     def test_appended_entries_survive_a_kill(self, tmp_path: Path) -> None:
         """`kill -9` at a random moment, which must not block the other members either."""
         chance = random.Random(3)  # noqa: S311 -- replayable
@@ -480,7 +478,7 @@ class SharedLogContract(RenamedTests):
                 equal(chain_of(_loaded(log)[0] or position), chain, "the chain of the loaded snapshot")
 
 
-class ConsensusContract(RenamedTests):
+class ConsensusContract:
     """Subclass it with `order`, the name of an installed plugin. Each seed simulates a cluster under faults."""
 
     order: ClassVar[str]

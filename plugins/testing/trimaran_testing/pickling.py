@@ -14,9 +14,6 @@ from importlib import import_module
 from types import CellType, FunctionType, ModuleType
 from typing import Any
 
-#: Objects of these modules are of no use without the process's other threads.
-_CONCURRENT = ("_thread", "asyncio", "concurrent", "multiprocessing", "queue", "threading", "trio")
-
 
 class NotTransferableError(Exception):
     """The test has state that cannot be rebuilt in another process."""
@@ -64,20 +61,3 @@ def dumps(value: object) -> bytes:
 
 def loads(data: bytes) -> Any:
     return pickle.loads(data)  # noqa: S301 -- from the test's own process
-
-
-class _PlainPickler(_Pickler):
-    def reducer_override(self, value: Any) -> Any:
-        if type(value) is object or type(value).__module__.partition(".")[0] in _CONCURRENT:
-            raise NotTransferableError
-        return super().reducer_override(value)
-
-
-def dumps_plain(value: object) -> bytes | None:
-    """None if it cannot be pickled, or contains a lock, a queue, a pool or a sentinel."""
-    data = io.BytesIO()
-    try:
-        _PlainPickler(data).dump(value)
-    except Exception:
-        return None
-    return data.getvalue()

@@ -18,22 +18,17 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
-from contextvars import ContextVar
-from dataclasses import dataclass
-from functools import cache, partial, wraps
+from functools import cache, partial
 from importlib import import_module
-from pathlib import Path
-from tempfile import TemporaryDirectory, mkdtemp
+from tempfile import TemporaryDirectory
 from traceback import walk_stack
-from typing import Any, TypeVar, cast
-from unittest import SkipTest
+from typing import Any
 
 from trimaran_testing.forked import Forked, forked, run_child
 from trimaran_testing.handover import pack, unpack
 from trimaran_testing.pickling import NotTransferableError
 
 _Work = Callable[[Callable[[str], None]], None]
-_Test = TypeVar("_Test", bound=Callable[..., None])
 _READY = "ready"
 #: Linux still lists a thread for a moment after it was joined.
 _THREAD_EXIT_S = 0.1
@@ -58,53 +53,6 @@ _PRELOADED = (
 )
 
 
-@dataclass
-class _Attempt:
-    """One run of a test. `method` applies if the suite has no `start_method`."""
-
-    method: str | None = None
-    has_spawned: bool = False
-
-    def failure(self, test: Callable[[Path], None], path: Path) -> Exception | None:
-        token = _ATTEMPT.set(self)
-        try:
-            test(path)
-        except Exception as error:  # also SkipTest: a probe may have found no data because the child lacked state
-            return error
-        finally:
-            _ATTEMPT.reset(token)
-        return None
-
-
-_ATTEMPT: ContextVar[_Attempt] = ContextVar("attempt")
-
-
-def forks_if_needed(test: _Test) -> _Test:
-    """Repeat a test with forked children if it fails with spawned ones, unless the suite has a `start_method`.
-
-    The whole test is repeated, because missing state may show only in what the child has written.
-    """
-
-    @wraps(test)
-    def run(self: object, tmp_path: Path) -> None:
-        def repeat(method: str) -> Exception | None:
-            return _Attempt(method).failure(partial(test, self), Path(mkdtemp(dir=tmp_path)))
-
-        first = _Attempt()
-        if (error := first.failure(partial(test, self), tmp_path)) is None:
-            return
-        if first.has_spawned and getattr(self, "start_method", None) is None:
-            if (with_fork := repeat("fork")) is not None:
-                if isinstance(error, SkipTest):
-                    raise with_fork
-                error.add_note(f"The test also fails with a forked child: {with_fork!r}")
-            elif repeat("spawn") is not None:  # otherwise the failure is intermittent, and the fork was only lucky
-                return
-        raise error
-
-    return cast("_Test", run)
-
-
 @contextmanager
 def spawned(suite: object, work: _Work) -> Iterator[Forked]:
     """Run `work(emit)` in a child, which is killed at the end of the block. `emit` sends one line.
@@ -112,23 +60,20 @@ def spawned(suite: object, work: _Work) -> Iterator[Forked]:
     Without a `suite.start_method`, the test's process is forked if that is safe, because only a fork keeps all the state
     that fixtures have prepared. It is also forked if the suite cannot be pickled.
     """
-    attempt = _ATTEMPT.get(_Attempt())
-    method = attempt.method or getattr(suite, "start_method", None)
+    method = getattr(suite, "start_method", None)
     if method not in (None, "spawn", "fork"):
         raise ValueError(f'start_method is {method!r}, but must be "spawn", "fork" or None')
     with ExitStack() as stack:
         child, note = None, 'The child was forked. If a library does not support that, set start_method = "spawn".'
         if method == "spawn" or (method is None and not _is_fork_safe()):
             try:
-                child, lost = _spawn(suite, work, stack)
+                child = _spawn(suite, work, stack)
             except NotTransferableError as error:
                 if method == "spawn":
                     raise
                 note = f"The child was forked, so a library with threads may hang in it. To spawn it, fix this: {error}"
             else:
-                attempt.has_spawned = True
                 note = 'The child was spawned. If it needs more of the test\'s state, set start_method = "fork".'
-                note += f" Not copied: {lost}" if lost else ""
         try:
             yield child or stack.enter_context(forked(work))
         except Exception as error:
@@ -136,8 +81,7 @@ def spawned(suite: object, work: _Work) -> Iterator[Forked]:
             raise
 
 
-def _spawn(suite: object, work: _Work, stack: ExitStack) -> tuple[Forked, str]:
-    """Also returns the names of the values that could not be copied."""
+def _spawn(suite: object, work: _Work, stack: ExitStack) -> Forked:
     try:
         data = pack(suite, work)
     except Exception as error:
@@ -152,9 +96,8 @@ def _spawn(suite: object, work: _Work, stack: ExitStack) -> tuple[Forked, str]:
     child = stack.enter_context(closing(Forked(pid, pipe, partial(launcher.call, os.waitpid))))
     if (line := child.read_line()) != _READY:
         raise NotTransferableError(line or f"importing the test ended the process with code {child.wait()}")
-    lost = child.read_line() or ""
     child.lines.clear()
-    return child, lost
+    return child
 
 
 def _is_fork_safe() -> bool:
@@ -239,10 +182,9 @@ def _start(modules: list[str], path: str, data: bytes) -> int:
 
 def _unpack_and_run(data: bytes, emit: Callable[[str], None]) -> None:
     try:
-        work, lost = unpack(data)
+        work = unpack(data)
     except BaseException as error:  # pytest.skip does not raise an Exception
         emit(repr(error))
     else:
         emit(_READY)
-        emit(repr(lost) if lost else "")
         work(emit)

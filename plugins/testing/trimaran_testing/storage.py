@@ -37,7 +37,7 @@ from trimaran.mvcc.batch import WriteBatch
 from trimaran.order import Entry, HardState
 from trimaran_testing.forked import Forked, refuse_growth
 from trimaran_testing.promises import equal, fail, promised
-from trimaran_testing.spawned import forks_if_needed, spawned
+from trimaran_testing.spawned import spawned
 from trimaran_testing.storage_log import LogStoreTests, entry, run_of
 from trimaran_testing.storage_state import StateStoreTests, batch_of, content_of, record, tombstone
 
@@ -79,7 +79,6 @@ class _Crashes:
 
     on_disk: ClassVar[bool | None] = None
     kills: ClassVar[int] = 6
-    check_operations: ClassVar[bool] = False
 
     def _check_on_disk(self, path: Path) -> None:
         if self.on_disk is None:
@@ -96,8 +95,6 @@ class _Crashes:
     def _expect_lock(
         self, path: Path, fill: Callable[[Path], LogStore | StateStore], read: Callable[[Path], object]
     ) -> None:
-        if not self.check_operations:
-            raise SkipTest("set check_operations = True to test the lock")
         self._check_on_disk(path)
         with closing(fill(path)):
             if sum(each.stat().st_size for each in path.rglob("*") if each.is_file()) > len(_PROBE) // 2:
@@ -129,7 +126,6 @@ class _LogCrashTests(_Crashes, LogStoreTests):
         return bool(contents.entries)
 
     @promised(seam, "A store on a server keeps a second process out by a lock there")
-    @forks_if_needed
     def test_log_on_a_server_locks_out_a_second_process(self, tmp_path: Path) -> None:
         def fill(path: Path) -> LogStore:
             log, _ = self._loaded(path)
@@ -139,7 +135,6 @@ class _LogCrashTests(_Crashes, LogStoreTests):
         self._expect_lock(tmp_path, fill, self._loaded)
 
     @promised(seam.LogStore.append, "on return both survive a power failure, or StorageError is raised")
-    @forks_if_needed
     def test_appended_entries_survive_a_kill(self, tmp_path: Path) -> None:
         """`kill -9` at a random moment; the next process continues with the data it finds."""
         self._check_on_disk(tmp_path)
@@ -174,7 +169,6 @@ class _LogCrashTests(_Crashes, LogStoreTests):
                 emit(f"synced {start}")
 
     @promised(seam.LogStore.load, "Nothing that an earlier process has begun may arrive later")
-    @forks_if_needed
     def test_unfinished_write_of_a_killed_process_does_not_appear_later(self, tmp_path: Path) -> None:
         """Each process is killed during a long write, and the next one continues immediately."""
         self._check_on_disk(tmp_path)
@@ -206,7 +200,6 @@ class _LogCrashTests(_Crashes, LogStoreTests):
         log.append([entry(len(contents.entries) + 1, term, bytes(_LONG_BYTES))], HardState(term, 1, 0))
 
     @promised(seam, "A method that cannot do its work raises `StorageError`")
-    @forks_if_needed
     def test_log_on_a_full_disk_raises_and_keeps_acknowledged_entries(self, tmp_path: Path) -> None:
         self._check_on_disk(tmp_path)
         with spawned(self, partial(self._append_until_refused, tmp_path)) as child:
@@ -248,7 +241,6 @@ class _StateCrashTests(_Crashes, StateStoreTests):
             return state.get("meta", b"applied") is not None
 
     @promised(seam, "A store on a server keeps a second process out by a lock there")
-    @forks_if_needed
     def test_state_on_a_server_locks_out_a_second_process(self, tmp_path: Path) -> None:
         def fill(path: Path) -> StateStore:
             state = self._open_state(path)
@@ -262,7 +254,6 @@ class _StateCrashTests(_Crashes, StateStoreTests):
         return self._open_state(path).get("meta", b"probe")
 
     @promised(seam.StateStore.commit, "after a crash no batch may be there without all earlier ones")
-    @forks_if_needed
     def test_kill_leaves_a_prefix_of_the_batches(self, tmp_path: Path) -> None:
         self._check_on_disk(tmp_path)
         chance = random.Random(2)  # noqa: S311 -- replayable
@@ -290,7 +281,6 @@ class _StateCrashTests(_Crashes, StateStoreTests):
                 emit(f"synced {number}")
 
     @promised(seam, "A method that cannot do its work raises `StorageError`")
-    @forks_if_needed
     def test_state_store_on_a_full_disk_raises_and_stays_consistent(self, tmp_path: Path) -> None:
         self._check_on_disk(tmp_path)
         with spawned(self, partial(self._commit_until_refused, tmp_path)) as child:
@@ -322,8 +312,8 @@ class _StateCrashTests(_Crashes, StateStoreTests):
 class LogStoreContract(_LogCrashTests):
     """Subclass it with `open`, for a log without a state store. Paths are new directories.
 
-    `on_disk`, `kills`, `check_operations` and `check_damage` are as in `StorageContract`. If `on_disk` is not set, the
-    suite checks whether data outlives the process that wrote it.
+    `on_disk` and `kills` are as in `StorageContract`. If `on_disk` is not set, the suite checks whether data outlives
+    the process that wrote it.
     """
 
     @abstractmethod
@@ -336,8 +326,8 @@ class LogStoreContract(_LogCrashTests):
 class StateStoreContract(_StateCrashTests):
     """Subclass it with `open`, for a state store without a log. Paths are new directories.
 
-    `on_disk`, `kills` and `check_operations` are as in `StorageContract`. If `on_disk` is not set, the suite checks
-    whether data outlives the process that wrote it.
+    `on_disk` and `kills` are as in `StorageContract`. If `on_disk` is not set, the suite checks whether data outlives
+    the process that wrote it.
     """
 
     @abstractmethod
@@ -379,9 +369,6 @@ class StorageContract(_LogCrashTests, _StateCrashTests):
     Attributes:
         on_disk: False for a plugin that is not persistent; then no processes are killed.
         kills: the number of processes that are killed while they write.
-        check_operations: also test that a log and a state on a server each have their own lock there.
-        check_damage: also damage an entry in the middle of the log's files. Loading must then return everything, or
-            raise StorageCorruptError. Skipped for a log without files.
     """
 
     on_disk: ClassVar[bool | None] = True
@@ -421,7 +408,6 @@ class StorageContract(_LogCrashTests, _StateCrashTests):
     # --- two processes
 
     @promised(seam, "A store on a server keeps a second process out by a lock there")
-    @forks_if_needed
     def test_store_on_a_server_locks_out_a_second_process(self, tmp_path: Path) -> None:
         """For file-based stores, the kernel takes the lock."""
         self._check_on_disk(tmp_path)
@@ -442,7 +428,6 @@ class StorageContract(_LogCrashTests, _StateCrashTests):
     # --- damage
 
     @promised(seam.StorageCorruptError, "Stored data has a wrong checksum or violates an invariant.")
-    @forks_if_needed
     def test_truncated_files_raise_only_storage_errors(self, tmp_path: Path) -> None:
         """Each file in turn loses its second half, or everything.
 

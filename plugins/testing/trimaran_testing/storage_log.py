@@ -21,7 +21,6 @@ from trimaran.order import Entry, EntryKind, HardState
 from trimaran_testing.damage import damage_copies, pieces_of, pieces_written
 from trimaran_testing.power import PowerCut
 from trimaran_testing.promises import equal, fail, promised
-from trimaran_testing.renamed import RenamedTests
 
 #: A member ID with its highest bit set, because IDs are unsigned 64-bit numbers.
 _MEMBER = 0x8E9E05C52164694D
@@ -72,13 +71,11 @@ def on_another_thread(call: Callable[[], object]) -> None:
         threads.submit(call).result()
 
 
-class LogStoreTests(RenamedTests, ABC):
+class LogStoreTests(ABC):
     """The tests. Subclass LogStoreContract or StorageContract (trimaran_testing.storage)."""
 
     #: The number of seeds for the random test, each in its own directory.
     random_runs: ClassVar[int] = 12
-    #: Whether to damage an entry in the log's files. Off by default, so that suites of earlier releases still pass.
-    check_damage: ClassVar[bool] = False
 
     @abstractmethod
     def _open_log(self, path: Path) -> LogStore: ...
@@ -302,8 +299,6 @@ class LogStoreTests(RenamedTests, ABC):
 
     def _fill_for_damage(self, path: Path, crashed: Path | None = None) -> tuple[LogContents, list[bytes]]:
         """Append entries separately, and copy the open log to `crashed`. Also returns what the middle append wrote."""
-        if not self.check_damage:
-            raise SkipTest("set check_damage = True to test a log with a damaged entry")
         chance = random.Random(4)  # noqa: S311 -- replayable
         entries = [entry(n, n, chance.randbytes(_DAMAGE_ENTRY_BYTES)) for n in range(1, _DAMAGE_ENTRIES + 1)]
         path.mkdir()

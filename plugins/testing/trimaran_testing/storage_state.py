@@ -31,7 +31,6 @@ from trimaran.mvcc.batch import WriteBatch
 from trimaran.mvcc.revision import Revision
 from trimaran_testing.power import PowerCut
 from trimaran_testing.promises import equal, fail, promised
-from trimaran_testing.renamed import RenamedTests
 from trimaran_testing.storage_log import files_below, files_open_below, on_another_thread
 
 #: The methods of a state store that write.
@@ -91,7 +90,7 @@ def read_and_close(store: StateStore) -> None:
     store.close()
 
 
-class StateStoreTests(RenamedTests, ABC):
+class StateStoreTests(ABC):
     """The tests. Subclass StateStoreContract or StorageContract (trimaran_testing.storage)."""
 
     @abstractmethod

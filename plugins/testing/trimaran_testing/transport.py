@@ -38,7 +38,7 @@ from trimaran.hooks.transport import (
 )
 from trimaran_testing.loop import LongestTurn, check_turns
 from trimaran_testing.promises import equal, fail, promised
-from trimaran_testing.spawned import forks_if_needed, spawned
+from trimaran_testing.spawned import spawned
 from trimaran_testing.transport_bench import Bench, BenchWire
 from trimaran_testing.transport_dialing import DialingTests
 from trimaran_testing.transport_members import Members
@@ -364,10 +364,7 @@ class PeerTransportContract(DialingTests):
 
     @promised(TransportPlugin, "also where a killed process has left its address behind")
     def test_killed_member_can_rebind_its_address(self, tmp_path: Path) -> None:
-        members = self.open(tmp_path)  # not repeated with the rest, because suites rely on one call per test
-        forks_if_needed(lambda *_: self._kill_and_rebind(members))(self, tmp_path)
-
-    def _kill_and_rebind(self, members: Members) -> None:
+        members = self.open(tmp_path)
         with spawned(self, partial(_listen, members)) as child:
             urls = []
             while url := child.read_line():

@@ -12,7 +12,6 @@ import trio
 from trimaran.hooks.transport import LinkError
 from trimaran_testing.promises import fail, short
 from trimaran_testing.recording import KeptLog
-from trimaran_testing.renamed import RenamedTests
 from trimaran_testing.transport_bench import Bench
 from trimaran_testing.transport_members import Members
 
@@ -28,7 +27,7 @@ async def ends_in_link_error(doing: Awaitable[object], what: str) -> None:
     fail(f"{what} returned {short(result)}, but must raise LinkError with the reason")
 
 
-class TransportTests(RenamedTests, ABC):
+class TransportTests(ABC):
     """Subclass PeerTransportContract (trimaran_testing.transport)."""
 
     #: For the options of the members.

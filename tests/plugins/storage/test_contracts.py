@@ -34,7 +34,6 @@ class TestMemory(StorageContract):
     """Keeps one memory disk for each path, so that the same path opens the same data again."""
 
     on_disk = False
-    check_damage = True
     disks: ClassVar[dict[Path, MemoryDisk]] = {}
 
     def open(self, path: Path) -> Stores:
@@ -43,23 +42,17 @@ class TestMemory(StorageContract):
 
 
 class TestSqlite(StorageContract):
-    check_damage = True
-
     def open(self, path: Path) -> Stores:
         return opened(plugin("sqlite"), StorageOptions(path), plugin("sqlite"), StorageOptions(path))
 
 
 class TestLmdb(StorageContract):
-    check_damage = True
-
     def open(self, path: Path) -> Stores:
         return opened(plugin("lmdb"), StorageOptions(path), plugin("lmdb"), StorageOptions(path))
 
 
 class TestSegmentsBesideSqlite(StorageContract):
     """A member's default storage."""
-
-    check_damage = True
 
     def open(self, path: Path) -> Stores:
         return opened(plugin("segments"), StorageOptions(path, SMALL_SEGMENTS), plugin("sqlite"), StorageOptions(path))

@@ -11,9 +11,7 @@ class TestMemory(KernelContract):
 
 class TestSqlite(KernelContract):
     storage, log_storage = "sqlite", "sqlite"
-    check_operations = True
 
 
 class TestLmdb(KernelContract):
     storage, log_storage = "lmdb", "lmdb"
-    check_operations = True

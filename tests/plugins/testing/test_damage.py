@@ -95,14 +95,14 @@ class DropsTheRestAfterACrash(Reports):
         (self.path / "closed").touch()
 
 
-def run(test, path, opener, **attributes):
-    suite = type("Suite", (LogStoreContract,), {"open": staticmethod(opener), **attributes})()
+def run(test, path, opener):
+    suite = type("Suite", (LogStoreContract,), {"open": staticmethod(opener)})()
     getattr(suite, test)(path)
 
 
 def check(test, path, log, mask=0):
     try:
-        run(test, path, lambda folder: log(folder, mask), check_damage=True)
+        run(test, path, lambda folder: log(folder, mask))
     except SkipTest as skipped:
         pytest.fail(f"a log with files was skipped: {skipped}")
 
@@ -145,10 +145,4 @@ def test_log_on_a_server_is_skipped(test, tmp_path_factory):
         return trimaran_storage().open_log(server)
 
     with pytest.raises(SkipTest, match="not found in files"):
-        run(test, tmp_path_factory.mktemp("data"), opener, check_damage=True)
-
-
-@BOTH
-def test_suites_of_earlier_releases_skip_these_tests(test, tmp_path):
-    with pytest.raises(SkipTest, match="check_damage"):
-        run(test, tmp_path, lambda folder: DropsTheRest(folder, 0), check_operations=True)
+        run(test, tmp_path_factory.mktemp("data"), opener)

@@ -22,8 +22,6 @@ SQLITE = Plugins().storage("sqlite")
 
 def kernel_suite(settings_of):
     class Suite(KernelContract):
-        check_operations = True
-
         def settings(self, folder):
             return {"data_dir": folder, **settings_of(folder)}
 
@@ -64,7 +62,7 @@ def lock_suite(contract, server, *, locks):
         return opener(StorageOptions(place))
 
     class Suite(contract):
-        check_operations = on_disk = True
+        on_disk = True
         start_method = "fork"
 
         def open(self, path):
@@ -92,10 +90,3 @@ def test_store_on_a_server_needs_its_lock(contract, test, tmp_path_factory):
             file.close()
     with pytest.raises((AssertionError, SkipTest), match="in a second process"):
         getattr(lock_suite(contract, new("server"), locks=False), test)(new("data"))
-
-
-def test_suites_of_earlier_releases_skip_these_tests(tmp_path):
-    state = type("Suite", (StateStoreContract,), {"open": None})()
-    for suite, test in [(state, STATE_LOCK), *((KernelContract(), each) for each in (RESTORE, REJOIN, REPAIR))]:
-        with pytest.raises(SkipTest, match="check_operations"):
-            getattr(suite, test)(tmp_path)

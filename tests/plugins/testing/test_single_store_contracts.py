@@ -89,7 +89,6 @@ def test_faulty_store_fails(test, fault, message, tmp_path):
 
 @pytest.mark.parametrize("test", [KILL, FULL, LOG_KILL, LOG_FULL])
 def test_store_in_memory_is_skipped_without_on_disk(test, tmp_path):
-    """These suites had no `on_disk` in earlier releases."""
     disks = {}
 
     def options(path):

@@ -6,19 +6,17 @@ import socket
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import replace
 from functools import cache, partial
-from unittest import SkipTest, mock
+from unittest import mock
 
 import pytest
 
 from tests.build import python_path
-from tests.plugins.transport.suites import TcpSuite
 from trimaran.hooks.wrapper import Wrapper
 from trimaran_testing import StorageContract, open_wrapped
 from trimaran_testing.handover import pack
 from trimaran_testing.pickling import NotTransferableError
-from trimaran_testing.spawned import forks_if_needed, spawned
+from trimaran_testing.spawned import spawned
 
 LIBRARY = """
 from concurrent.futures import ThreadPoolExecutor
@@ -186,66 +184,15 @@ class CachingStorage(StorageContract):
 
 
 @pytest.mark.parametrize("is_checked", [True, False], ids=["child raises", "child writes elsewhere"])
-def test_suite_that_needs_state_which_a_spawned_child_lacks_is_forked_unless_it_forbids_that(is_checked, tmp_path):
+def test_suite_that_needs_state_which_a_spawned_child_lacks_passes_only_with_a_fork(is_checked, tmp_path_factory):
     suite = CachingStorage(is_checked)
-    suite.test_appended_entries_survive_a_kill(tmp_path)
-    suite.start_method = "spawn"
     with pytest.raises(AssertionError, match=r"child process raised|reported as durable"):
-        suite.test_appended_entries_survive_a_kill(tmp_path)
+        suite.test_appended_entries_survive_a_kill(tmp_path_factory.mktemp("spawned"))
+    suite.start_method = "fork"
+    suite.test_appended_entries_survive_a_kill(tmp_path_factory.mktemp("forked"))
 
 
-def test_missing_state_does_not_make_a_store_seem_volatile(tmp_path):
-    suite = CachingStorage(is_checked=False)
-    suite.on_disk = None
-    try:
-        suite.test_appended_entries_survive_a_kill(tmp_path)
-    except SkipTest as skipped:
-        pytest.fail(str(skipped))
-
-
-def test_repeated_test_gets_an_empty_folder_inside_its_own(tmp_path):
-    @forks_if_needed
-    def test(suite, path):
-        assert path.is_relative_to(tmp_path)
-        (path / "store").mkdir()
-        assert suite.is_forked()
-
-    test(Suite(), tmp_path)
-
-
-def open_in_fork(expected_pid, open_transport, options):
-    assert first_pid() == expected_pid
-    return open_transport(options)
-
-
-class CachingTransport(TcpSuite):
-    opened = 0
-
-    def open(self, folder):
-        self.opened += 1
-        members = super().open(folder)
-        plugin = replace(members.plugin, open=partial(open_in_fork, first_pid(), members.plugin.open))
-        return members._replace(plugin=plugin)
-
-
-def test_transport_suite_is_opened_once_even_if_its_test_is_repeated(tmp_path):
-    suite = CachingTransport()
-    suite.test_killed_member_can_rebind_its_address(tmp_path)
-    assert suite.opened == 1
-    suite.start_method = "spawn"
-    with pytest.raises(AssertionError, match="child process raised"):
-        suite.test_killed_member_can_rebind_its_address(tmp_path)
-
-
-@pytest.mark.parametrize("failing_runs", [1, 3])
-def test_fork_does_not_hide_a_failure_with_another_cause(failing_runs, tmp_path):
-    runs = []
-
-    @forks_if_needed
-    def test(suite, _path):
-        runs.append(suite.is_forked())
-        assert len(runs) > failing_runs, f"run {len(runs)}"
-
-    with pytest.raises(AssertionError, match=r"^run 1"):
-        test(Suite(), tmp_path)
-    assert runs[:2] == [False, True]
+def test_failure_of_a_spawned_child_advises_a_fork():
+    suite = Suite()
+    with pytest.raises(AssertionError, match='set start_method = "fork"'), spawned(suite, partial(len, suite)) as child:
+        child.rest()

@@ -25,7 +25,7 @@ def plugin():
 
 
 class OnServer:
-    check_operations = on_disk = True
+    on_disk = True
 
     @pytest.fixture(autouse=True)
     def server(self, dsn):

@@ -37,7 +37,6 @@ class WithKey:
 class TestSqlite(WithKey, StorageContract):
     storage = "sqlite"
     kills = 2
-    check_damage = True
 
     def open(self, path):
         return open_wrapped(Encryption(Keyring(self.key_file)), path, self.storage)

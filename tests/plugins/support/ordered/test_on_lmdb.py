@@ -14,14 +14,11 @@ pytestmark = pytest.mark.long
 
 
 class TestState(StateStoreContract):
-    check_operations = True
-
     def open(self, path):
         return on_lmdb.trimaran_storage().open_state(options_for(path))
 
 
 class TestKernel(KernelContract):
-    check_operations = True
     storage = on_lmdb.trimaran_storage()
 
 
