@@ -4,36 +4,81 @@ Imports no trimaran module itself, so it can describe whichever release is on `s
 """
 
 import ast
-import pkgutil
 from functools import cache
 from importlib import import_module
 from inspect import ismodule
 from pathlib import Path
 
-#: By audience. `a.b.*` is a package with all its modules. Any other entry is one module, or one name in a module.
+#: By audience. Each entry is one module, without the modules below it, or one name in a module.
 PUBLIC = {
     "applications": ["trimaran", "trimaran.client", "trimaran.errors", "trimaran.recipes"],
+    "annotations in applications": ["trimaran_support.tls_files.FilePath", "trimaran_tools.Restored"],
     "Django projects": ["trimaran_django", "trimaran_django.testing"],
     "plugins": [
-        "trimaran.hooks.*",
-        "trimaran.api.*",
-        "trimaran.order.*",
-        "trimaran.disk.*",
+        "trimaran.hooks",
+        "trimaran.hooks.activity",
+        "trimaran.hooks.auth",
+        "trimaran.hooks.commands",
+        "trimaran.hooks.frontend",
+        "trimaran.hooks.loader",
+        "trimaran.hooks.log",
+        "trimaran.hooks.order",
+        "trimaran.hooks.pages",
+        "trimaran.hooks.policy",
+        "trimaran.hooks.services",
+        "trimaran.hooks.spec",
+        "trimaran.hooks.storage",
+        "trimaran.hooks.tasks",
+        "trimaran.hooks.transport",
+        "trimaran.hooks.wrapper",
+    ],
+    "the types that plugins handle": [
+        "trimaran.api.call",
+        "trimaran.api.errors",
+        "trimaran.api.messages",
+        "trimaran.api.policy",
+        "trimaran.api.keyrange.KeyRange",
+        "trimaran.api.long_message.LongMessage",
+        "trimaran.hooks.discovery.Loader",
+        "trimaran.hooks.discovery.PluginError",
+        "trimaran.hooks.discovery.PluginSource",
+        "trimaran.order",
+        "trimaran.order.conf_change",
+        "trimaran.order.errors",
+        "trimaran.order.interface",
+        "trimaran.order.ready",
+        "trimaran.order.types",
         "trimaran.mvcc.batch",
         "trimaran.mvcc.revision",
         "trimaran.metrics.family",
         "trimaran.metrics.histogram",
-        "trimaran_support.*",
+    ],
+    "helpers for plugins": [
+        "trimaran.disk.fsync",
+        "trimaran_support.framing",
+        "trimaran_support.ordered",
+        "trimaran_support.ordered.database",
+        "trimaran_support.sockets",
+        "trimaran_support.tcp_frontend",
     ],
     "commands plugins": ["trimaran_cli.api"],
     "consensus plugins built on Raft": ["trimaran.raft.Config", "trimaran.raft.Raft"],
-    "launchers and offline tools": ["trimaran.node", "trimaran_tools"],
+    "the members of a test cluster": [
+        "trimaran.node.AutoCompactionMode",
+        "trimaran.node.Node",
+        "trimaran.node.NodeConfig",
+        "trimaran.node.NodeStatus",
+        "trimaran.node.Timer",
+        "trimaran.node.Timers",
+        "trimaran.node.WriteGate",
+    ],
     "files encrypted with a member's keys": [
         "trimaran_encrypted.Keyring",
         "trimaran_encrypted.Encryption",
         "trimaran_encrypted.cipher.Key",
         "trimaran_encrypted.files.StreamEncoder",
         "trimaran_encrypted.files.open_stream",
+        "trimaran_support.key_report.KeyReport",
     ],
     "the metrics of an embedded node": ["trimaran_etcd.metrics.exposition.Exposition"],
     "tests": [
@@ -47,14 +92,6 @@ PUBLIC = {
         "trimaran_testing.frontend_member.FakeMember",
     ],
 }
-#: Documented by earlier releases. They keep working, but new code should use the paths above.
-FORMER = ["trimaran.member.call", "trimaran.runtime.node.NodeError"]
-#: Internal modules of public packages.
-INTERNAL = [
-    "trimaran_support.pyinstaller",
-    "trimaran_support.self_signed",
-    *(f"trimaran_support.ordered.{name}" for name in ("folders", "rows", "state")),
-]
 #: Of these classes, only the members of an interface are public.
 INTERFACES = {"trimaran.raft.Raft": "trimaran.order.Consensus"}
 
@@ -67,23 +104,11 @@ def public_names():
     return frozenset(path for entry in ENTRIES for path in expand(entry))
 
 
-def modules_and_single_names():
-    """Every public module, and the names that are public although their module is not."""
-    modules = {path for path in public_names() if ismodule(value := resolve(path)) and value.__name__ == path}
-    return sorted(modules | {entry.removesuffix(".*") for entry in ENTRIES})
-
-
 def expand(entry):
-    """The full paths of the modules and names that an entry covers."""
-    path = entry.removesuffix(".*")
-    value = resolve(path)
-    yield path
-    if ismodule(value):
-        yield from (f"{path}.{name}" for name in _exported(value))
-    if entry.endswith(".*"):
-        for module in pkgutil.iter_modules(value.__path__, f"{path}."):
-            if module.name not in INTERNAL:
-                yield from expand(module.name + ".*" * module.ispkg)
+    """The entry, and the full paths of its public names if it is a module."""
+    yield entry
+    if ismodule(value := resolve(entry)):
+        yield from (f"{entry}.{name}" for name in _exported(value))
 
 
 def resolve(path):

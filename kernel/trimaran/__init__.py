@@ -24,9 +24,7 @@ quick, because the names here are imported on first use.
 from typing import Any as _Any
 
 from trimaran.lazy import lazy as _lazy
-from trimaran.moved import install as _install
 
-_install()
 _get, _dir, _names = _lazy("trimaran")
 __all__ = [*_names, "__version__"]
 

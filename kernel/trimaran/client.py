@@ -1,10 +1,9 @@
-"""The client API (docs/client.md). At run time this name is an alias of the module trimaran_client."""
+"""The public path of trimaran_client, with its names and its docstring."""
 
-import sys
-from importlib import import_module
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from trimaran_client import *  # noqa: F403
 else:
-    sys.modules[__name__] = import_module("trimaran_client")
+    # Not an alias in sys.modules: a module imported through an alias is loaded twice, with two copies of each class.
+    from trimaran_client import __all__, __dir__, __doc__, __getattr__  # noqa: F401

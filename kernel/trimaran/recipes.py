@@ -1,10 +1,9 @@
-"""The recipes (docs/recipes.md). At run time this name is an alias of the module trimaran_client.recipes."""
+"""The public path of trimaran_client.recipes, with its names and its docstring."""
 
-import sys
-from importlib import import_module
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from trimaran_client.recipes import *  # noqa: F403
 else:
-    sys.modules[__name__] = import_module("trimaran_client.recipes")
+    # Not an alias in sys.modules: a module imported through an alias is loaded twice, with two copies of each class.
+    from trimaran_client.recipes import __all__, __dir__, __doc__, __getattr__  # noqa: F401

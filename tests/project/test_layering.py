@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import pkgutil
 import re
 import tomllib
 from collections.abc import Iterable, Iterator
@@ -14,8 +15,7 @@ from pathlib import Path
 import pytest
 
 from tests.build import REPOSITORY
-from tests.public import public_names
-from trimaran.moved import current_name
+from tests.public import expand, public_names, resolve
 
 KERNEL = REPOSITORY / "kernel" / "trimaran"
 PLUGINS = {path.parent.name: path.parent for path in sorted(REPOSITORY.glob("plugins/*/trimaran_*/__init__.py"))}
@@ -41,14 +41,19 @@ ORDER = ("client", "parts", "settings", "tools", "backup", "host", "testing", "c
 PURE = LAYERS[:7]
 #: Modules of `trimaran` that only give the client and the command line their public paths.
 FACADES = {"__main__.py", "client.py", "errors.py", "recipes.py"}
+CLIENT_PATHS = ("trimaran.client", "trimaran.errors", "trimaran.recipes")
 ENTRY_POINTS = tomllib.loads((REPOSITORY / "pyproject.toml").read_text())["project"]["entry-points"]
 #: The folders in plugins/ that are not named after a kind of plugin, and those that have two related kinds.
 NOT_KINDS = {"client", "parts", "support", "testing"}
 KINDS_IN = {"auth": ["auth", "authorizer"], "storage": ["storage", "wrapper"]}
 
+#: Internals that every built-in plugin may import, although they are not offered to others: the modules directly in
+#: these packages, and these modules. As in a public module, only the names that a module defines or re-exports count.
+SHARED_PACKAGES = ("trimaran.api", "trimaran.disk", "trimaran.hooks", "trimaran_support")
+SHARED_MODULES = ("trimaran.node", "trimaran_tools")
+
 _PART = "a part of the node"
 _FORMATS = "reads or writes the kernel's stored formats"
-_RELEASED = "only keeps released internals importable"
 #: The modules and packages that may use the kernel's internals, each with its reason.
 INSIDERS = {
     **{name: _PART for name in UNITS if name.startswith("trimaran_parts.")},
@@ -73,9 +78,6 @@ INSIDERS = {
     "trimaran_tools.snapshot_file": _FORMATS,
     "trimaran_tools.state_digest": _FORMATS,
     "trimaran_tools.stored_state": _FORMATS,
-    "trimaran_client.embedded.legacy": _RELEASED,
-    "trimaran_tools.legacy": _RELEASED,
-    "trimaran_tools.legacy_requests": _RELEASED,
 }
 PARTS = [insider for insider, reason in INSIDERS.items() if reason == _PART]
 #: For each package, the others whose internal modules it may import. Apart from the first two, none is a plugin.
@@ -205,8 +207,8 @@ def fronts() -> dict[str, str]:
 
 
 def package_behind(name: str) -> str:
-    module, _, attribute = name.rpartition(".")
-    name = f"{current_name(module)}.{attribute}" if module else name
+    if is_below(name, CLIENT_PATHS):
+        return "trimaran_client"
     return package_behind(fronts()[name]) if fronts().get(name, name) != name else name.split(".")[0]
 
 
@@ -238,14 +240,22 @@ def is_below(name: str, parents: Iterable[str]) -> bool:
     return f"{name}.".startswith(tuple(f"{parent}." for parent in parents))
 
 
-def is_public(name: str) -> bool:
-    return name in public_names()
+@cache
+def shared_names() -> frozenset[str]:
+    """What a package may import from any other: the public names, and the shared internals."""
+    modules = [*SHARED_PACKAGES, *SHARED_MODULES]
+    for package in SHARED_PACKAGES:
+        found = pkgutil.iter_modules(resolve(package).__path__, f"{package}.")
+        modules += [module.name for module in found if not module.ispkg and module.name not in INSIDERS]
+    return public_names().union(*map(expand, modules))
 
 
 def kernel_internals(package: str) -> list[tuple[str, str]]:
-    """(module, name) for the package's imports from the kernel's layers that are not public."""
+    """(module, name) for the package's imports from the kernel's layers that are not shared."""
     return [
-        (module_of(path), name) for path, name in imported(UNITS[package]) if layer_of(name) and not is_public(name)
+        (module_of(path), name)
+        for path, name in imported(UNITS[package])
+        if layer_of(name) and name not in shared_names()
     ]
 
 
@@ -253,7 +263,7 @@ def kernel_internals(package: str) -> list[tuple[str, str]]:
 def test_package_imports_internals_only_from_its_libraries(package: str) -> None:
     others = UNITS.keys() - {package} - LIBRARIES.get(package, set())
     found = imported(UNITS[package])
-    assert not [(path, name) for path, name in found if is_below(name, others) and not is_public(name)]
+    assert not [(path, name) for path, name in found if is_below(name, others) and name not in shared_names()]
 
 
 @pytest.mark.parametrize("package", UNITS)
@@ -333,13 +343,8 @@ def test_map_of_a_package_is_complete_and_each_row_imports_only_those_above_it(p
             assert is_below(name, [f"{prefix}.{each}" for each in above]), f"{path}: {name}"
 
 
-def test_kernel_imports_no_module_by_a_former_name() -> None:
-    """That would hide the import from the checks above."""
-    assert not [(path, name) for path, name in imported(KERNEL) if current_name(name) != name and layer_of(name)]
-
-
-def test_client_imports_no_module_by_a_former_or_public_name() -> None:
-    assert not [(path, name) for path, name in imported(PLUGINS["trimaran_client"]) if current_name(name) != name]
+def test_client_does_not_import_itself_by_its_public_paths() -> None:
+    assert not [(path, name) for path, name in imported(PLUGINS["trimaran_client"]) if is_below(name, CLIENT_PATHS)]
 
 
 @pytest.mark.parametrize("folder", sorted({path.parent.name for path in PLUGINS.values()} - NOT_KINDS))

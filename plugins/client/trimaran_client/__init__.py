@@ -72,7 +72,6 @@ opening.py             `async with` or `await`, for any client
 remote/                `connect`: the network
 blocking/              everything above, for threads
 embedded/              the backend for a node in this process
-legacy.py              internal names of an earlier release
 """
 
 from trimaran.lazy import lazy as _lazy

@@ -26,7 +26,7 @@ from trimaran_host.process import tune_process
 from trimaran_host.server import mark_earlier_backup, sharing_as_server
 from trimaran_host.starting.discovery import Discovery
 from trimaran_host.starting.sequence import start_node
-from trimaran_settings.build import node_config as node_config
+from trimaran_settings.build import node_config
 from trimaran_settings.logs import make_logger
 from trimaran_settings.selection import OptionsReport, check_options
 from trimaran_support.draining import drain_all

@@ -9,8 +9,6 @@ import click
 
 from trimaran_settings import syntax
 from trimaran_settings.syntax import Syntax
-from trimaran_settings.syntax import parse_duration as parse_duration
-from trimaran_settings.syntax import parse_retention as parse_retention
 from trimaran_support.locations import expand_home, unexpanded_variable
 from trimaran_support.times import parse_time
 

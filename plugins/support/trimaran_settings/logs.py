@@ -34,7 +34,6 @@ def _without(module: str) -> Iterator[None]:
 with _without("rich"):
     import structlog
 
-LEVELS = LOG_LEVELS
 CONSOLE = "console"
 FORMATS = ("json", CONSOLE)
 #: Names of outputs that are not files. With systemd, standard error goes to the journal.
@@ -122,7 +121,7 @@ def make_logger(
     logger: structlog.typing.FilteringBoundLogger = structlog.wrap_logger(
         structlog.WriteLogger(file),  # type: ignore[arg-type]
         processors=processors,
-        wrapper_class=structlog.make_filtering_bound_logger(LEVELS[level]),
+        wrapper_class=structlog.make_filtering_bound_logger(LOG_LEVELS[level]),
         cache_logger_on_first_use=True,
         **bound,
     )

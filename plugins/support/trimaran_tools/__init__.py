@@ -1,6 +1,6 @@
 """Offline tools: read and restore snapshots, and replay log entries. No member may be running on the data.
 
-The names of this package are public. Its modules are internal: they know the kernel's stored formats.
+Built-in plugins import the names of this package, but not its modules, which know the kernel's stored formats.
 """
 
 from trimaran.lazy import lazy as _lazy

@@ -14,7 +14,6 @@ import trio
 
 from trimaran_nacl.noise import NoiseError
 from trimaran_nacl.records import Opener, RecordKind, Sealer
-from trimaran_support.framing import READ_BYTES as READ_BYTES
 from trimaran_support.framing import read_socket
 
 #: A link that is used at this age ends itself. The next handshake makes new keys that do not depend on old ones. The

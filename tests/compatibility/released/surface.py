@@ -30,16 +30,9 @@ def surface(checkout: Path, names: Iterable[str]) -> Iterator[Entry]:
     for name in names:
         yield from _name(name)
     yield from _plugins()
-    yield from _command("$ trimaran", public.resolve("trimaran.cli.main"))
+    yield from _command("$ trimaran", public.resolve("trimaran_cli.main"))
     yield from _routes()
     yield from _chart("chart ", yaml.safe_load((checkout / "deploy/chart/values.yaml").read_text()))
-
-
-def listed_names() -> Iterator[str]:
-    """The public names of the trimaran on `sys.path`. An earlier release lacks some of the list's entries."""
-    for entry in [*public.ENTRIES, *public.FORMER]:
-        if _exists(entry.removesuffix(".*")):
-            yield from public.expand(entry)
 
 
 def _exists(path: str) -> bool:
@@ -160,4 +153,4 @@ def breaks(released: dict[str, set[str]], today: dict[str, set[str]]) -> Iterato
 
 
 if __name__ == "__main__":
-    sys.stdout.write(as_text(surface(Path(sys.argv[1]), listed_names())))
+    sys.stdout.write(as_text(surface(Path(sys.argv[1]), public.public_names())))

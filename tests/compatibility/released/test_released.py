@@ -1,64 +1,45 @@
-"""Programs and scripts for an earlier release keep working: every name that they can use still exists."""
+"""Programs and scripts for the previous release keep working, apart from what changes.py and the changelog list."""
 
 from __future__ import annotations
 
 import inspect
-from importlib import import_module
+import re
+from collections.abc import Iterable
 from pathlib import Path
 
 import pytest
 
 from tests.build import REPOSITORY
-from tests.compatibility.released.released_build import RELEASES
-from tests.compatibility.released.surface import as_text, breaks, listed_names, parsed, surface
-from tests.public import resolve
+from tests.compatibility.released.changes import REMOVED, UNLISTED
+from tests.compatibility.released.released_build import PREVIOUS
+from tests.compatibility.released.surface import as_text, breaks, parsed, surface
+from tests.public import public_names, resolve
 
-HERE = Path(__file__).parent
-
-
-def rows(name: str) -> dict[str, set[str]]:
-    lines = [line.split() for line in (HERE / name).read_text(encoding="utf-8").splitlines() if line[:1] not in "#"]
-    return {module: set(names) for module, *names in lines}
+RELEASED = parsed(Path(__file__).with_name(f"{PREVIOUS}.txt").read_text(encoding="utf-8"))
+PYTHON_PATHS = [path for path in RELEASED if path.startswith("trimaran")]
 
 
-def test_modules_and_names_of_the_first_two_releases_still_import() -> None:
-    missing = {}
-    for module, names in rows("importable.txt").items():
-        imported = import_module(module)
-        if gone := {name for name in names if not hasattr(imported, name)}:
-            missing[module] = gone
-    assert missing == rows("removed.txt")
-
-
-def test_old_path_gives_the_same_module() -> None:
-    old, new = import_module("trimaran.client.blocking.faces"), import_module("trimaran_client.blocking.adapters")
-    assert old is new
-    assert (new.__name__, new.__spec__.name) == ("trimaran_client.blocking.adapters",) * 2
-    assert old.Face is new.Adapter
-    with pytest.raises(AttributeError, match="has no attribute 'Unknown'"):
-        _ = old.Unknown
-    with pytest.raises(ModuleNotFoundError):
-        import_module("trimaran.client.unknown")
-
-
-def test_old_module_does_not_replace_a_function_of_the_same_name() -> None:
-    assert import_module("trimaran.client.recipes.stm").stm is import_module("trimaran.recipes").stm
-
-
-def recorded(release: str) -> dict[str, set[str]]:
-    return parsed((HERE / f"{release}.txt").read_text(encoding="utf-8"))
-
-
-def python_paths(released: dict[str, set[str]]) -> list[str]:
-    return [path for path in released if path.startswith("trimaran")]
+def is_below(path: str, parents: Iterable[str]) -> bool:
+    return f"{path}.".startswith(tuple(f"{parent}." for parent in parents))
 
 
 @pytest.mark.source  # compiled methods have other signatures
-@pytest.mark.parametrize("release", RELEASES)
-def test_surface_of_the_release_is_kept(release: str) -> None:
-    released = recorded(release)
-    today = parsed(as_text(surface(REPOSITORY, python_paths(released))))
-    assert not list(breaks(released, today))
+def test_surface_of_the_release_is_kept() -> None:
+    """It lacks exactly the removed names. Unlisted ones still import, with the same arguments."""
+    today = parsed(as_text(surface(REPOSITORY, PYTHON_PATHS)))
+    assert set(REMOVED) <= RELEASED.keys()
+    assert set(breaks(RELEASED, today)) == {f"{path} is gone" for path in RELEASED if is_below(path, REMOVED)}
+
+
+def test_changelog_has_an_upgrade_step_for_every_removed_or_unlisted_name() -> None:
+    changelog = (REPOSITORY / "CHANGELOG.md").read_text(encoding="utf-8")
+    newer, heading, _ = changelog.partition(f", commit {PREVIOUS} (")
+    assert heading
+    steps = newer.partition("### Upgrade steps")[2].partition("\n### ")[0]
+    removed = " ".join(row.split("|")[1] for row in steps.splitlines() if row.startswith("|"))
+    names = re.findall(r"`([\w.]+)`", removed)
+    assert not [path for path in REMOVED if not any(f".{path}".endswith(f".{name}") for name in names)]
+    assert not [path for path in UNLISTED if f"`{path}`" not in steps]
 
 
 @pytest.mark.source
@@ -69,15 +50,16 @@ def test_property_that_only_the_interface_still_has_is_not_in_the_surface(monkey
     assert "trimaran.raft.Raft.commit" not in paths
 
 
-def test_nothing_has_left_the_public_list_since_the_last_release() -> None:
-    listed = set(listed_names())
-    released = python_paths(recorded(RELEASES[-1]))
-    assert not [path for path in released if path not in listed and not is_member_of_a_class(path, listed)]
+def test_only_removed_and_unlisted_names_have_left_the_public_list() -> None:
+    left = [path for path in PYTHON_PATHS if not is_listed(path) and not is_below(path, REMOVED)]
+    assert not [path for path in left if not is_below(path, UNLISTED)]
+    assert not [entry for entry in UNLISTED if not any(is_below(path, [entry]) for path in left)]
 
 
-def is_member_of_a_class(path: str, listed: set[str]) -> bool:
+def is_listed(path: str) -> bool:
+    """The members of a class come with the class."""
     parent = path.rpartition(".")[0]
-    return parent in listed and inspect.isclass(resolve(parent))
+    return path in public_names() or (parent in public_names() and inspect.isclass(resolve(parent)))
 
 
 @pytest.mark.parametrize(

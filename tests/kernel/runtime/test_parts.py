@@ -1,6 +1,5 @@
 """A member does not start without its parts."""
 
-import subprocess
 import sys
 
 import pytest
@@ -24,8 +23,3 @@ def test_missing_part_is_refused_before_the_data_directory_is_created(tmp_path, 
     with pytest.raises(PluginError, match=r"trimaran_parts\.users\.passwords"):
         trio.run(start, tmp_path / "data")
     assert not (tmp_path / "data").exists()
-
-
-def test_entry_point_of_an_older_editable_install_still_loads():
-    code = "import trimaran, pkgutil; print(type(pkgutil.resolve_name('trimaran_parts:PARTS')).__name__)"
-    assert subprocess.check_output([sys.executable, "-c", code], text=True) == "Parts\n"

@@ -5,6 +5,7 @@ from __future__ import annotations
 import inspect
 import subprocess
 import sys
+from importlib import import_module
 
 import pytest
 
@@ -57,10 +58,18 @@ def test_node_without_listeners_loads_no_network_code_and_stays_small(tmp_path):
 
 
 @pytest.mark.parametrize("name", ["client", "errors", "recipes"])
-@pytest.mark.parametrize("setup", ["pass", "sys.meta_path.pop(0)"], ids=["through the finder", "from the file"])
-def test_documented_module_is_the_same_object_as_its_implementation(name: str, setup: str) -> None:
-    real = "trimaran_client" if name == "client" else f"trimaran_client.{name}"
-    loaded(f"import trimaran; {setup}; import trimaran.{name} as alias, {real} as real; assert alias is real")
+def test_documented_module_has_the_names_and_the_help_of_its_implementation(name: str) -> None:
+    public = import_module(f"trimaran.{name}")
+    real = import_module("trimaran_client" if name == "client" else f"trimaran_client.{name}")
+    assert (public.__doc__, public.__all__, dir(public)) == (real.__doc__, real.__all__, dir(real))
+    assert not [each for each in real.__all__ if getattr(public, each) is not getattr(real, each)]
+
+
+@pytest.mark.parametrize("module", ["trimaran.client.recipes.barrier", "trimaran.recipes.barrier"])
+def test_internal_module_cannot_be_loaded_again_through_a_documented_one(module: str) -> None:
+    """The copy would have its own error classes, which no `except` matches."""
+    with pytest.raises(ModuleNotFoundError):
+        import_module(module)
 
 
 @pytest.mark.parametrize("name", trimaran_client.__all__)

@@ -154,7 +154,7 @@ CALLS = {
     "timed barrier": (OWNERS[recipes.Barrier], lambda barrier: barrier.wait(timeout_s=TIMEOUT_S)),
     "timed dequeue": (OWNERS[recipes.Queue], lambda queue: queue.dequeue(timeout_s=TIMEOUT_S)),
 }
-#: What programs written for 0.3.0 catch.
+#: A second class that the error must have, because programs catch these timeouts by it.
 ALSO = {
     **dict.fromkeys(("Mutex.release", "Leadership.resign", "Job.release", "exit lock"), TimeoutError),
     **dict.fromkeys(("timed acquire", "timed barrier", "timed lock", "timed semaphore"), TimeoutError),

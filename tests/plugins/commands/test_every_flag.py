@@ -22,8 +22,8 @@ from tests.system.cluster.harness import wait_for
 from trimaran import connect_blocking
 from trimaran.api.errors import LearnerNotReady
 from trimaran_cli.serve import serve
-from trimaran_cli.values import parse_duration
 from trimaran_client.blocking import BlockingRemoteClient
+from trimaran_settings.syntax import parse_duration
 
 pytestmark = pytest.mark.long
 

@@ -14,7 +14,7 @@ from click.testing import CliRunner, Result
 
 from trimaran.runtime.base.config import DEFAULT_PEER_URL, NodeConfig
 from trimaran_cli import main
-from trimaran_cli.values import parse_duration, parse_retention
+from trimaran_settings.syntax import parse_duration, parse_retention
 
 # Imported by name, because the package's attribute `serve` is the command, not the module.
 serve_module = importlib.import_module("trimaran_cli.serve")

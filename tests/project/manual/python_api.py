@@ -86,9 +86,9 @@ def exported(package: str, stub: str = "__init__.pyi") -> Definitions:
 
 
 def defined_in(module: str) -> Definitions:
-    """The public names that a module defines itself, without former names and undocumented constants."""
+    """The public names that a module defines itself, without undocumented constants."""
     own = [each for each in find(module).members.values() if not each.is_alias and not each.name.startswith("_")]
-    own = [each for each in own if not each.is_module and "name in earlier releases" not in documentation(each)]
+    own = [each for each in own if not each.is_module]
     return [each for each in own if not each.is_attribute or documentation(each) or not each.name.isupper()]
 
 
@@ -151,7 +151,7 @@ def _class(definition: griffe.Class, listed: set[str], level: int, blocking: gri
 
 def _is_shown_base(base: griffe.Expr | str, is_client: bool, listed: set[str]) -> bool:
     """Of the client's own base classes, only errors and those with an entry mean anything to a reader."""
-    if str(base).startswith(("_", "RenamedTests")):
+    if str(base).startswith("_"):
         return False
     path = getattr(base, "canonical_path", "")
     if not (is_client and path.startswith("trimaran_client")):

@@ -45,13 +45,19 @@ _INTERFACES = {
 _LIBRARIES = {
     "support.md": (
         "Helpers for plugins",
-        "Sockets, message framing, TLS files and durable writes.",
+        "Sockets, message framing, storage on an ordered library, and durable writes.",
         ("trimaran_support", "trimaran.disk"),
     ),
-    "api.md": ("The etcd API", "Its messages, errors and checks, and the table of RPCs.", ("trimaran.api",)),
+    "api.md": ("The etcd API", "Its messages and errors, and the types that plugins handle.", ("trimaran.api",)),
+    "node.md": (
+        "The members of a test cluster",
+        "The types of `nodes` and `configs` in a [`LocalCluster`](testing.md#localcluster). Applications use\n"
+        "[`trimaran.open_node`](client.md#open_node), which takes settings as keywords and returns a client.",
+        ("trimaran.node",),
+    ),
     "kernel.md": (
         "Other public modules",
-        "Plugin loading, the types of the log, the state and the metrics, and the [Django integration](../django.md).",
+        "Plugin loading, the types of the log and the state, metrics, encrypted files, and the [Django integration](../django.md).",
         ("trimaran",),
     ),
 }
@@ -87,9 +93,9 @@ def pages() -> dict[str, str]:
         ),
         "imports.md": _page(
             "Public imports",
-            "Import these modules and names, as the built-in plugins do. They [keep working](../upgrading.md#imports) in later\n"
-            "releases. `a.b.*` stands for a package with all its modules. A module's public names are those that it defines or\n"
-            "re-exports, and that do not begin with an underscore.",
+            "Import these modules and names. A module's public names are those that it defines or re-exports, and that do not\n"
+            "begin with an underscore. Everything else, including the other modules of these packages, is internal and may change\n"
+            "in any release. The [changelog](../../CHANGELOG.md) has an upgrade step for each public name that is removed.",
             _imports(),
         ),
         "client.md": _page("`trimaran.client`", _CLIENT, _client()),
@@ -104,8 +110,6 @@ def pages() -> dict[str, str]:
             "The errors that a client or an embedded node raises. See [Errors and retries](../errors.md) for handling them.",
             _errors(),
         ),
-        "node.md": _page("`trimaran.node`", prose(documentation(find("trimaran.node"))), _node()),
-        "tools.md": _page("`trimaran_tools`", prose(documentation(find("trimaran_tools"))), _tools()),
         "testing.md": _page(
             "`trimaran_testing`",
             "Contract suites for [plugins](../plugins/index.md), and fixtures for [applications](../testing.md).\n"
@@ -123,7 +127,7 @@ def pages() -> dict[str, str]:
 
 def _without_heading(texts: Iterable[str]) -> list[str]:
     headings = {name for text in texts for name in re.findall(r"(?m)^##? `(.*)`$", text)}
-    return [path for path in public.modules_and_single_names() if path not in headings]
+    return [path for path in sorted(public.ENTRIES) if path not in headings]
 
 
 def _library(path: str) -> Iterator[str]:
@@ -139,7 +143,8 @@ def _library(path: str) -> Iterator[str]:
         names = {name.removeprefix(f"{path}.") for name in public.expand(path)} - {path}
         if others := sorted(names - {each.name for each in defined_in(path) if not is_generated}):
             yield f"{'Also exports' if blocks else 'Exports'} {_codes(others)}."
-    yield from blocks
+    # NodeConfig takes some defaults from a private MemberConfig, so their values are filled in.
+    yield from (re.sub(r"_MEMBER\.(\w+)", lambda found: _member_default(found[1]), block) for block in blocks)
 
 
 _BOTH_FORMS = (
@@ -156,8 +161,6 @@ def _imports() -> Iterator[str]:
     yield table(["for", "import from"], [[audience, _codes(entries)] for audience, entries in public.PUBLIC.items()])
     for name, interface in public.INTERFACES.items():
         yield f"Of {code(name)}, only the constructor and the members of {code(interface)} are public."
-    yield f"Internal, although in one of these packages: {_codes(public.INTERNAL)}."
-    yield f"Documented by earlier releases, and kept for the programs that use them: {_codes(public.FORMER)}."
 
 
 def _codes(entries: list[str]) -> str:
@@ -194,21 +197,9 @@ def _errors() -> Iterator[str]:
     yield error_table([each for each in names if each not in general])
 
 
-def _node() -> Iterator[str]:
-    """Functions first. NodeConfig takes some defaults from a private MemberConfig, so their values are filled in."""
-    names = sorted(exported("trimaran", "node.pyi"), key=lambda each: (not each.is_function, not each.is_class))
-    for block in described(names):
-        yield re.sub(r"_MEMBER\.(\w+)", lambda found: _member_default(found[1]), block)
-
-
 def _member_default(name: str) -> str:
     value = getattr(MemberConfig(), name)
     return str(value) if isinstance(value, Enum) else repr(value)
-
-
-def _tools() -> Iterator[str]:
-    yield from described(exported("trimaran_tools"))
-    yield from _entries_below("trimaran_encrypted")
 
 
 def _testing() -> Iterator[str]:

@@ -11,13 +11,13 @@ import pytest
 from tests.build import REPOSITORY
 from tests.project.manual.markdown import prose
 from tests.project.manual.notes import with_notes
-from tests.public import modules_and_single_names
+from tests.public import ENTRIES
 
 
 def test_every_public_module_is_in_the_reference() -> None:
     text = "".join(path.read_text(encoding="utf-8") for path in (REPOSITORY / "docs" / "reference").rglob("*.md"))
     headings = set(re.findall(r"(?m)^#+ `(.*)`$", text))
-    assert not {*modules_and_single_names(), "trimaran.disk.fsync", "SocketTransport", "StreamLink"} - headings
+    assert not {*ENTRIES, "trimaran.disk.fsync", "SocketTransport", "StreamLink"} - headings
 
 
 @pytest.mark.long

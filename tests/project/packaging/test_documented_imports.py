@@ -103,15 +103,5 @@ def test_mypy_resolves_every_documented_import(project: Path) -> None:
 
 
 @pytest.mark.long
-def test_mypy_resolves_the_former_path_of_the_testing_kit(project: Path) -> None:
-    program = (
-        "from trimaran.testing import StorageContract\n"
-        "from trimaran.testing.cluster import open_cluster\n"
-        "from trimaran.testing.fixtures import TrimaranServer\n"
-    )
-    check(project, "mypy", "--strict", "--python-executable", "venv/bin/python", "-c", program)
-
-
-@pytest.mark.long
 def test_pyright_resolves_every_documented_import_without_warnings(project: Path) -> None:
     check(project, "pyright", "--warnings", "--pythonpath", str(project / "venv/bin/python"), "program.py")

@@ -26,14 +26,14 @@ from trimaran.api.messages import (
     WatchCreateRequest,
     WatchRequest,
 )
-from trimaran.member import auth_attempts, member
+from trimaran.member import member
 from trimaran.member.base import config
 from trimaran.member.base.quota import FairQuota, Semaphore
 from trimaran.member.base.steps import run
 from trimaran.member.base.timers import CANCELLED_KEPT_MAX, Timers
 from trimaran.member.parts import applier, peer_rpcs, proposals, reads
 from trimaran.member.pipeline import streams
-from trimaran.member.services import auth, lease, maintenance, watch
+from trimaran.member.services import lease, watch
 from trimaran.mvcc.store import SLICE_KEYS
 from trimaran.runtime.links import peer, peers
 from trimaran.runtime.storage.wrappers import NO_WRAPPERS
@@ -57,7 +57,9 @@ from trimaran_etcd.options import EtcdOptions
 from trimaran_h2 import frames as f
 from trimaran_h2.frames import ErrorCode, frame
 from trimaran_h2.headers import REMEMBERED_BYTES_MAX, REMEMBERED_MAX
-from trimaran_parts.users import passwords, token_lookup
+from trimaran_parts import maintenance, users
+from trimaran_parts.maintenance import snapshots
+from trimaran_parts.users import attempts, passwords, token_lookup
 from trimaran_support import sockets
 
 LIMITS, COMMON, OPTIONS = Limits(), SharedLimits(), EtcdOptions()
@@ -83,13 +85,13 @@ ROWS: dict[str, list[float]] = {
     "writes that wait for the log": [proposals.PROPOSALS_MAX, proposals.PROPOSAL_BYTES_MAX],
     "linearizable reads that wait for the quorum": [reads.READS_MAX],
     f"Ranges of more than {SLICE_KEYS:,} keys in progress": [member.LONG_READS_MAX],
-    "sign-ins in progress": [auth.SIGN_INS_MAX],
-    "sign-ins of one user, or from one address, that wait after failures": [auth_attempts.WAITING_MAX],
+    "sign-ins in progress": [users.SIGN_INS_MAX],
+    "sign-ins of one user, or from one address, that wait after failures": [attempts.WAITING_MAX],
     f"passwords that wait for one of the {passwords.THREADS} threads that check them, not counting abandoned logins": [
         passwords.WAITING_MAX
     ],
-    "users and addresses whose failed sign-ins are remembered": [auth_attempts.REMEMBERED_MAX],
-    "snapshots being read, and defragmentations": [maintenance.SNAPSHOTS_MAX, maintenance.DEFRAGMENTS_MAX],
+    "users and addresses whose failed sign-ins are remembered": [attempts.REMEMBERED_MAX],
+    "snapshots being read, and defragmentations": [snapshots.SNAPSHOTS_MAX, maintenance.DEFRAGMENTS_MAX],
     "state: keys and leases": [config.QUOTA_BYTES],
     "messages that wait for one member": [peer.QUEUE_MESSAGES_MAX],
     "committed entries that wait while a slow entry is applied": [
@@ -500,7 +502,7 @@ class SlowPort:
 @pytest.mark.parametrize(
     ("name", "request_type", "limit"),
     [
-        ("Snapshot", SnapshotRequest, maintenance.SNAPSHOTS_MAX),
+        ("Snapshot", SnapshotRequest, snapshots.SNAPSHOTS_MAX),
         ("Defragment", DefragmentRequest, maintenance.DEFRAGMENTS_MAX),
     ],
 )

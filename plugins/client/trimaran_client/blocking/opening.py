@@ -11,7 +11,7 @@ from typing import ParamSpec, cast
 
 from trimaran_client.blocking.adapters import run_on_thread
 from trimaran_client.blocking.binding import Binding
-from trimaran_client.blocking.client import OpenClient as OpenClient
+from trimaran_client.blocking.client import OpenClient
 from trimaran_client.blocking.direct import DirectBackend
 from trimaran_client.blocking.pool import Pool
 from trimaran_client.blocking.waiting import call_in

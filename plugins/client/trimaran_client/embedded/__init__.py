@@ -9,7 +9,6 @@ deadlines.py   ends calls at their deadline
 tracing.py     a call's stages inside the node
 backend.py     the backend, which calls the node directly
 posted.py      calls from other threads
-legacy.py      internal classes of an earlier release
 """
 
 from trimaran_client.threads import monkeypatching as monkeypatching  # before any module here imports trio

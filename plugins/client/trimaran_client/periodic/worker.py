@@ -85,7 +85,7 @@ class Worker(BaseWorker):
 
     @property
     def drain_s(self) -> float:
-        """How long closing waits. Without a given limit, the exit's own wait is not deducted, as in earlier releases."""
+        """How long closing waits. Without a given limit, the exit's own wait is not deducted."""
         return drain_limit_s(None) if self.stop_timeout_s is None else super().drain_s
 
     def _supersede(self, earlier: Worker) -> None:

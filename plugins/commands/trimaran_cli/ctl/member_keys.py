@@ -23,7 +23,7 @@ _BRIEFLY_S: Final = 5.0
 async def report_of(client: Client, member: int | None = None, path: str = STATUS_PATH) -> KeyReport:
     """Fetch a key report, by default the connected member's.
 
-    Raises ApiError; UNIMPLEMENTED for etcd and earlier releases.
+    Raises ApiError; UNIMPLEMENTED for etcd.
     """
     request = Struct()
     if member is not None:
@@ -32,7 +32,7 @@ async def report_of(client: Client, member: int | None = None, path: str = STATU
 
 
 async def is_encrypted(client: Client) -> bool:
-    """Whether the connected member says so in time. etcd and earlier releases cannot, and a policy may deny the call."""
+    """Whether the connected member says so in time. etcd cannot, and a policy may deny the call."""
     with trio.move_on_after(_BRIEFLY_S), suppress(ApiError):
         return bool((await report_of(client)).active)
     return False

@@ -43,8 +43,6 @@ from trimaran.state.entry import Kind
 from trimaran.state.machine import ApplyResult
 from trimaran.state.version import Version, parse_version
 from trimaran_parts.maintenance.keys import KeyService
-from trimaran_parts.maintenance.snapshots import SNAPSHOT_CHUNK_BYTES as SNAPSHOT_CHUNK_BYTES
-from trimaran_parts.maintenance.snapshots import SNAPSHOTS_MAX as SNAPSHOTS_MAX
 from trimaran_parts.maintenance.snapshots import SnapshotStreams
 from trimaran_parts.maintenance.store_port import StorePort
 from trimaran_parts.maintenance.times import TIMES_PATH, times

@@ -15,7 +15,6 @@ _OMITTED = (
     "trimaran_cli",
     "trimaran.__main__",
     "trimaran_testing",
-    "trimaran.testing",
     "trimaran_tools.api_build",
     "trimaran_support.pyinstaller",
 )

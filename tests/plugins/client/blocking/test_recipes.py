@@ -19,11 +19,10 @@ from trimaran_client.blocking.prefix_recipes import (
     BlockingMirror,
     leasing_blocking,
 )
+from trimaran_client.blocking.queues import BlockingPriorityQueue, BlockingQueue
 from trimaran_client.blocking.recipes import (
     BlockingBarrier,
     BlockingDoubleBarrier,
-    BlockingPriorityQueue,
-    BlockingQueue,
     BlockingTransaction,
     ordered_blocking,
     save_snapshot_blocking,

@@ -19,6 +19,7 @@ from tests.plugins.client.blocking.ends import in_thread, nothing_pending, until
 from tests.plugins.client.blocking.signals import Signals
 from tests.plugins.client.ends import SOON_S
 from trimaran import recipes
+from trimaran_client.blocking.waiting import may_be_lost
 from trimaran_client.threads.crossing import Inbox
 
 pytestmark = pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
@@ -189,7 +190,7 @@ def test_client_works_and_has_left_nothing_after_an_interruption_at_any_bytecode
                     interrupted += 1
             until(lambda: not client.get_prefix("left/") and set(client.leases()) <= leases)
             until(lambda: client.portal.calls <= calls)
-        assert not trimaran.client.blocking.waiting.may_be_lost()
+        assert not may_be_lost()
     until(lambda: nothing_pending(client))
     assert interrupted
 

@@ -18,7 +18,8 @@ from tests.plugins.client.blocking.ends import BlockingEnd, calls_under_way, in_
 from tests.plugins.client.ends import SOON_S, End
 from tests.servers import without_slowness
 from trimaran_client import BlockingClient, ClientClosed, Event, ForkedClient, connect_blocking, errors
-from trimaran_client.blocking.recipes import BlockingBarrier, BlockingQueue, BlockingTransaction, stm_blocking
+from trimaran_client.blocking.queues import BlockingQueue
+from trimaran_client.blocking.recipes import BlockingBarrier, BlockingTransaction, stm_blocking
 from trimaran_client.threads.crossing import wait_any
 
 

@@ -1,1 +1,0 @@
-from trimaran_testing.cluster import *
