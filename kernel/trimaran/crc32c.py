@@ -1,26 +1,16 @@
-"""CRC-32C, from google-crc32c if it has its C extension, and otherwise from fastcrc.
+"""CRC-32C (Castagnoli), as etcd's HashKV defines it. The standard library has only the other polynomial.
 
-google-crc32c has no wheel for musl or free-threaded Python. Its fallback in pure Python handles a few MB per second.
+fastcrc calls it `iscsi`. It reads any buffer in place, and releases the GIL for 16 KiB or more.
 """
 
-import warnings
 from collections.abc import Callable
 
-with warnings.catch_warnings(action="ignore", category=RuntimeWarning):  # it warns about its fallback
-    import google_crc32c
+from fastcrc.crc32 import iscsi
 
-#: The checksum of some data, and that of earlier data followed by more.
-value: Callable[[bytes], int] = google_crc32c.value
-extend: Callable[[int, bytes], int] = google_crc32c.extend
+#: The checksum of some data.
+value: Callable[[bytes], int] = iscsi
 
-if google_crc32c.implementation != "c":
-    try:
-        from fastcrc import crc32
-    except ImportError as error:
-        warnings.warn(
-            f"trimaran computes checksums in pure Python, so writes are slow ({error}): run `pip install fastcrc`",
-            RuntimeWarning,
-            stacklevel=1,
-        )
-    else:
-        value, extend = crc32.iscsi, lambda checksum, data: crc32.iscsi(data, checksum)
+
+def extend(checksum: int, data: bytes) -> int:
+    """The checksum of earlier data, which has `checksum`, followed by `data`."""
+    return iscsi(data, checksum)
