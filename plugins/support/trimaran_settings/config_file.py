@@ -9,7 +9,8 @@ from __future__ import annotations
 import os
 import re
 import tomllib
-from collections.abc import Container, Iterator
+from collections import Counter
+from collections.abc import Container, Iterable, Iterator
 from dataclasses import dataclass, field
 from difflib import get_close_matches
 from pathlib import Path
@@ -20,15 +21,12 @@ from trimaran_settings.etcd_settings import OFF, SECURITY_BLOCKS, SECURITY_KEYS,
 from trimaran_settings.file_names import YAML_SUFFIXES
 from trimaran_settings.members import member_settings, substituted
 from trimaran_settings.model import SETTINGS
-from trimaran_settings.plugin_options import OPTION_KINDS, checked_tables, overlaid
+from trimaran_settings.plugin_options import OPTION_KINDS, checked_tables
 from trimaran_settings.syntax import DURATION, RETENTION, TEXT, URLS, Syntax, suggestion
 from trimaran_support.text import NotTextError, invisible_note, text_of
 
-#: Options are under [plugins.KIND.NAME]. Earlier releases had [KIND.NAME], which is still read.
-PLUGIN_TABLES = OPTION_KINDS
-#: The beginning of the line above a plugin's options. If a setting has the plugin's name, these tables go to _APART.
-_PLUGIN_HEADER = re.compile(rf"^([ \t]*\[)[ \t]*((?:{'|'.join(PLUGIN_TABLES)})[ \t]*\.)", re.MULTILINE)
-_APART = "options of plugins"
+#: A table's header that lacks `plugins.` before KIND.NAME.
+_HEADER_WITHOUT_PLUGINS = re.compile(rf"^[ \t]*\[[ \t]*({'|'.join(OPTION_KINDS)})[ \t]*\.", re.MULTILINE)
 #: In all text of a TOML file, it stands for the directory of that file.
 CONFIG_DIR = "{config_dir}"
 INIT_MARK, RESTORE_MARK, REMOVAL_MARK = "init-incomplete", "restore-incomplete", "member-removed"
@@ -39,8 +37,6 @@ MARKS = {
     "in order, or if there were none, repeat the restore",
     REMOVAL_MARK: "this member was removed; if `trimaran cluster remove-member` was interrupted, repeat it",
 }
-#: The text before such tabs: it has no open quote.
-_TAB_AFTER_VALUE = re.compile(r"""^((?:[^"'#]|"[^"]*"|'[^']*')*?)[ \t]*\t[ \t]*(?=#|$)""")
 _KEY = re.compile(r"""\s*["']?([A-Za-z0-9_-]+)["']?\s*=""")
 
 
@@ -151,12 +147,7 @@ def _text(path: Path) -> str:
 
 
 def _from_toml(path: Path, text: str, name: str | None, needs_member: bool) -> ConfigFile:
-    settings = _parsed(text)
-    plugins = settings.pop(_APART, {})
-    for kind in PLUGIN_TABLES:
-        if isinstance(settings.get(kind), dict):
-            plugins = overlaid({kind: settings.pop(kind)}, plugins)
-    settings = overlaid({"plugins": plugins}, {key.replace("_", "-"): value for key, value in settings.items()})
+    settings = {key.replace("_", "-"): value for key, value in _parsed(text).items()}
     found = ConfigFile(path, lines=dict(_toml_lines(text)), note=invisible_note(text))
     members = settings.pop("members", None)
     if members is not None and (needs_member or name or "name" in settings):
@@ -165,7 +156,7 @@ def _from_toml(path: Path, text: str, name: str | None, needs_member: bool) -> C
         found.lines = {key: line for key, line in found.lines.items() if key not in overridden}
         found.is_members, settings = True, own
     settings = substituted(settings, CONFIG_DIR, str(path.resolve().parent))
-    for kind, tables in _tables("plugins", settings.pop("plugins")).items():
+    for kind, tables in _tables("plugins", settings.pop("plugins", {})).items():
         for plugin, table in _tables(f"plugins.{kind}", tables).items():
             found.plugin_options[f"{kind}.{plugin}"] = table
     checked_tables(found.plugin_options)
@@ -181,14 +172,24 @@ def _tables(place: str, tables: Any) -> dict[str, dict[str, Any]]:
 
 
 def _parsed(text: str) -> dict[str, Any]:
-    """Parse TOML, but allow `storage = "lmdb"` alongside `[storage.lmdb]`, which TOML does not."""
+    """Raises TOMLDecodeError, or ConfigError if a plugin's options are outside [plugins]."""
     try:
-        return tomllib.loads(text)
-    except tomllib.TOMLDecodeError as error:
-        try:
-            return tomllib.loads(_PLUGIN_HEADER.sub(rf'\1"{_APART}".\2', text))
-        except tomllib.TOMLDecodeError:
-            raise error from None
+        settings = tomllib.loads(text)
+    except tomllib.TOMLDecodeError:
+        # TOML does not allow [storage.lmdb] after `storage = "lmdb"`, and its own error would not say what to do.
+        if header := _HEADER_WITHOUT_PLUGINS.search(text):
+            raise _misplaced_options(header[1]) from None
+        raise
+    for kind in OPTION_KINDS:
+        if isinstance(settings.get(kind), dict):
+            raise _misplaced_options(kind)
+    return settings
+
+
+def _misplaced_options(kind: str) -> ConfigError:
+    return ConfigError(
+        f"a plugin's options go under [plugins.KIND.NAME]: rename [{kind}.NAME] to [plugins.{kind}.NAME]"
+    )
 
 
 def _toml_lines(text: str) -> Iterator[tuple[str, int]]:
@@ -212,7 +213,7 @@ def _from_yaml(path: Path, text: str) -> ConfigFile:
 
     try:
         # libyaml accepts tabs between tokens, as etcd does; the pure Python parser does not.
-        root = yaml.compose(_without_tabs(text), getattr(yaml, "CSafeLoader", yaml.SafeLoader))
+        root = yaml.compose(text, getattr(yaml, "CSafeLoader", yaml.SafeLoader))
     except yaml.YAMLError as error:
         line = mark.line + 1 if (mark := getattr(error, "problem_mark", None)) else 0
         raise ConfigFileError(f"{path} is not valid YAML: {error}{invisible_note(text, line)}") from error
@@ -230,63 +231,59 @@ def _from_yaml(path: Path, text: str) -> ConfigFile:
     return found
 
 
-def _without_tabs(text: str) -> str:
-    """Replaces tabs before a comment or a line's end. YAML allows them, PyYAML does not."""
-    return "\n".join(_TAB_AFTER_VALUE.sub(r"\1 ", line) if "\t" in line else line for line in text.split("\n"))
-
-
 def _take_all(found: ConfigFile, root: Any, yaml: Any) -> None:
-    constructor, aliased = yaml.SafeLoader(""), _aliased(root)
-    for key, node in _pairs(found, root):
+    loader = yaml.SafeLoader("")
+    uses = _count_uses(root)
+    # Check all keys first: merging changes a mapping in place, and an overridden key would then look repeated.
+    for node in sorted(uses, key=lambda each: each.start_mark.index):
+        if node.id == "mapping":
+            _check_keys(found, node)
+    for key, node in _pairs(loader, root):
         if key.value in SECURITY_BLOCKS and isinstance(node, yaml.MappingNode):
-            for inner, value in _pairs(found, node):
+            for inner, value in _pairs(loader, node):
                 name = SECURITY_KEYS[key.value].get(inner.value, SECURITY_BLOCKS[key.value] + inner.value)
-                _take(found, name, constructor.construct_object(value, deep=True), inner.start_mark.line + 1)
-        elif key.value not in SECURITY_BLOCKS and not _holds_anchor(key.value, node, aliased):
-            _take(found, key.value, constructor.construct_object(node, deep=True), key.start_mark.line + 1)
+                _take(found, name, loader.construct_object(value, deep=True), inner.start_mark.line + 1)
+        elif key.value not in SECURITY_BLOCKS and not _holds_anchor(key.value, is_aliased=uses[node] > 1):
+            _take(found, key.value, loader.construct_object(node, deep=True), key.start_mark.line + 1)
 
 
-def _pairs(found: ConfigFile, mapping: Any, within: tuple[Any, ...] = ()) -> list[tuple[Any, Any]]:
-    """With merge keys (`<<: *name`) resolved: the mapping's own keys win, then those of earlier mappings in a list."""
-    own: list[tuple[Any, Any]] = []
-    merged: dict[str, tuple[Any, Any]] = {}
-    for key, node in mapping.value:
-        place = f"{found.path}:{key.start_mark.line + 1}"
+def _check_keys(found: ConfigFile, mapping: Any) -> None:
+    """Refuse a key that is not a name, and warn of one that is repeated."""
+    lines: dict[str, int] = {}
+    for key, _ in mapping.value:
+        line = key.start_mark.line + 1
         if key.id != "scalar":
-            raise ConfigFileError(f"{place}: expected the name of a setting")
-        if key.tag != "tag:yaml.org,2002:merge":
-            if lines := [each.start_mark.line + 1 for each, _ in own if each.value.lower() == key.value.lower()]:
-                found.repeated[lines[-1]] = f"{place}: {key.value} is also set on line {lines[-1]}: remove one of them"
-            own.append((key, node))
-            continue
-        for source in reversed(node.value) if node.id == "sequence" else [node]:
-            if source.id != "mapping" or source in within:
-                raise ConfigFileError(f"{place}: << must name another mapping, or a list of them")
-            merged |= {pair[0].value: pair for pair in _pairs(found, source, (*within, mapping))}
-    for key, _ in own:
-        merged.pop(key.value, None)
-    return [*merged.values(), *own]
+            raise ConfigFileError(f"{found.path}:{line}: expected the name of a setting")
+        if earlier := lines.get(key.value.lower()):
+            warning = f"{found.path}:{line}: {key.value} is also set on line {earlier}: remove one of them"
+            found.repeated[earlier] = warning
+        lines[key.value.lower()] = line
 
 
-def _aliased(root: Any) -> list[Any]:
-    """The nodes that occur more than once."""
-    seen, repeated, left = set(), [], [root]
+def _pairs(loader: Any, mapping: Any) -> Iterable[tuple[Any, Any]]:
+    """One pair for each key, with merge keys (`<<: *name`) resolved."""
+    loader.flatten_mapping(mapping)  # it lists overridden keys too, before those that win
+    return {key.value.lower(): (key, node) for key, node in mapping.value}.values()
+
+
+def _count_uses(root: Any) -> Counter[Any]:
+    """How often each node occurs, not counting keys. Only an alias repeats one."""
+    uses: Counter[Any] = Counter()
+    left = [root]
     while left:
         node = left.pop()
-        if node in seen:
-            repeated.append(node)
-        elif node.id != "scalar":
+        uses[node] += 1
+        if uses[node] == 1 and node.id != "scalar":
             left += node.value if node.id == "sequence" else [value for _, value in node.value]
-        seen.add(node)
-    return repeated
+    return uses
 
 
-def _holds_anchor(key: str, node: Any, aliased: list[Any]) -> bool:
+def _holds_anchor(key: str, *, is_aliased: bool) -> bool:
     """Whether the key is not a setting, and exists only for its anchor. A misspelt setting must still be reported."""
     if key.startswith(("x-", ".")):
         return True
     known = [*SECURITY_BLOCKS, *UNSUPPORTED, *(setting.key for setting in SETTINGS.values())]
-    return node in aliased and not get_close_matches(own_name(key.lower()).replace("_", "-"), known, 1, 0.8)
+    return is_aliased and not get_close_matches(own_name(key.lower()).replace("_", "-"), known, 1, 0.8)
 
 
 def _take(found: ConfigFile, key: str, value: Any, line: int) -> None:

@@ -43,7 +43,7 @@ def test_defaults_match_etcd(served: list[NodeConfig]) -> None:
 
 def test_flag_overrides_variable_and_variable_overrides_file(served: list[NodeConfig], tmp_path: Path) -> None:
     file = tmp_path / "trimaran.toml"
-    file.write_text('name = "file"\nmax-txn-ops = 7\nheartbeat-interval = 50\n[storage.sqlite]\na = 1\n')
+    file.write_text('name = "file"\nmax-txn-ops = 7\nheartbeat-interval = 50\n[plugins.storage.sqlite]\na = 1\n')
     result = invoke(
         "serve", "--config-file", str(file), "--name", "flag", TRIMARAN_NAME="env", TRIMARAN_MAX_TXN_OPS="8"
     )

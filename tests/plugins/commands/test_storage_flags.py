@@ -16,7 +16,7 @@ name = "one"
 listen-metrics-urls = []
 storage = "lmdb"
 log-storage = "lmdb"
-[storage.lmdb]
+[plugins.storage.lmdb]
 map_bytes = 1073741824
 """
 

@@ -40,7 +40,7 @@ pytestmark = pytest.mark.long
 
 EXAMPLES = int(os.environ.get("TRIMARAN_FUZZ_EXAMPLES", "150"))
 #: Password hashes that etcd can check, for users who log in there later.
-BCRYPT = '[auth.argon2]\nnew_hashes = "bcrypt"\nbcrypt_cost = 4\n'
+BCRYPT = '[plugins.auth.argon2]\nnew_hashes = "bcrypt"\nbcrypt_cost = 4\n'
 #: Another etcd and its tool, newer than Debian's: their snapshot commands have other requirements for the file.
 OTHER_ETCD, OTHER_ETCDUTL = (os.environ.get(f"TRIMARAN_{name}") for name in ("REFERENCE_ETCD", "REFERENCE_ETCDUTL"))
 

@@ -21,7 +21,7 @@ from trimaran.api.messages import PutRequest
 GROWTH_MIB_MAX = 64.0
 PEAK_GROWTH_MIB_MAX = 128.0
 #: Timeouts short enough for a test; all other settings have their defaults.
-CONFIG = "[frontend.etcd]\nhandshake_timeout = 1.0\nlinger = 0.5\n"
+CONFIG = "[plugins.frontend.etcd]\nhandshake_timeout = 1.0\nlinger = 0.5\n"
 
 
 @dataclass

@@ -52,7 +52,7 @@ def test_a_member_out_of_file_descriptors_keeps_its_reserve_and_recovers(tmp_pat
 
 def test_a_new_client_replaces_an_idle_one(tmp_path: Path) -> None:
     config = tmp_path / "config.toml"
-    config.write_text("[frontend.etcd]\nconnections_max = 10\n")
+    config.write_text("[plugins.frontend.etcd]\nconnections_max = 10\n")
     member = trimaran(tmp_path / "member", "--storage", "memory", "--config-file", str(config))
     with running(member) as server, contextlib.ExitStack() as stack:
         idle: list[Raw] = []
@@ -81,7 +81,7 @@ def secure(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Server, s
     issued = authority.issue_cert("localhost", "127.0.0.1")
     issued.cert_chain_pems[0].write_to_path(directory / "cert.pem")
     issued.private_key_pem.write_to_path(directory / "key.pem")
-    (directory / "config.toml").write_text("[frontend.etcd]\nhandshake_timeout = 1.0\nlinger = 0.5\n")
+    (directory / "config.toml").write_text("[plugins.frontend.etcd]\nhandshake_timeout = 1.0\nlinger = 0.5\n")
     context = ssl.create_default_context()
     authority.configure_trust(context)
     flags = ["--cert-file", str(directory / "cert.pem"), "--key-file", str(directory / "key.pem")]

@@ -13,6 +13,7 @@ from click.testing import CliRunner, Result
 from trimaran.runtime.base.config import NodeConfig
 from trimaran_cli import main
 from trimaran_cli.settings import SettingOption
+from trimaran_settings.config_file import read_config_file
 from trimaran_settings.etcd_settings import ALIASES, SECURITY_BLOCKS, SECURITY_KEYS, UNSUPPORTED
 from trimaran_settings.keywords import resolve
 
@@ -312,7 +313,10 @@ def test_unreadable_config_file_is_rejected(tmp_path: Path) -> None:
         ("name: [", "e.yml", "is not valid YAML"),
         ("name: !!python/object:os.system x\n", "e.yml", "is not valid YAML"),
         ("- a\n- b\n", "e.yml", ":1 must be a mapping of settings"),
-        ("[storage]\nsqlite = 1\n", "t.toml", "storage.sqlite must be a table"),
+        ("[plugins.storage]\nsqlite = 1\n", "t.toml", "storage.sqlite must be a table"),
+        ("plugins = 1\n", "t.toml", "plugins.NAME must be a table"),
+        ("[auth.argon2]\nopslimit = 'moderate'\n", "t.toml", "rename [auth.NAME] to [plugins.auth.NAME]"),
+        ("storage = 'lmdb'\n[storage.lmdb]\nmap_bytes = 1\n", "t.toml", "to [plugins.storage.NAME]"),
     ):
         assert told in said(serve("--config-file", str(file(tmp_path, text, name))))
 
@@ -344,6 +348,18 @@ def test_repeated_yaml_key_gets_a_warning_unless_it_overrides_a_merge(tmp_path: 
         f"{path}:2: name is also set on line 1: remove one of them",
         f"{path}:5: auto-tls is also set on line 4: remove one of them",
     )
+
+
+def test_overridden_key_of_a_mapping_that_is_used_twice_is_not_repeated(tmp_path: Path) -> None:
+    text = "client-transport-security: &tls {<<: {auto-tls: false}, auto-tls: true}\npeer-transport-security: *tls\n"
+    found = read_config_file(file(tmp_path, text, "e.yml"))
+    assert (found.values, found.repeated) == ({"auto-tls": True, "peer-auto-tls": True}, {})
+
+
+def test_repeated_merge_key_gets_a_warning(tmp_path: Path) -> None:
+    """Some versions of PyYAML merge only the last one."""
+    path = file(tmp_path, "<<: {name: a}\n<<: {snapshot-count: 5}\n", "e.yml")
+    assert read_config_file(path).repeated == {1: f"{path}:2: << is also set on line 1: remove one of them"}
 
 
 def test_misspelled_and_unsupported_variables_are_reported(served: list[NodeConfig]) -> None:
@@ -381,7 +397,8 @@ def test_metrics_and_traces_reach_the_frontend(tmp_path: Path, monkeypatch: pyte
         made.append(config)
 
     monkeypatch.setattr(serve_module, "_serve", keep)
-    toml = '[frontend.etcd]\nmetrics = "basic"\n[frontend.etcd.tracing]\nservice_name = "stores"\nsampling_rate = 1\n'
+    toml = '[plugins.frontend.etcd]\nmetrics = "basic"\n'
+    toml += '[plugins.frontend.etcd.tracing]\nservice_name = "stores"\nsampling_rate = 1\n'
     words = ["--metrics=extensive", "--listen-metrics-urls", "http://127.0.0.1:2381,http://127.0.0.1:2382"]
     words += ["--experimental-enable-distributed-tracing", "--experimental-distributed-tracing-sampling-rate=7"]
     words += ["--listen-client-http-urls", "http://127.0.0.1:2383"]

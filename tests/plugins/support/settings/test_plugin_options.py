@@ -66,7 +66,10 @@ def test_misspelled_option_of_any_selected_plugin_is_reported(tmp_path, caplog, 
 @pytest.mark.parametrize(
     ("text", "said"),
     [
-        ("[storage.lmbd]\nx = 1", "storage.lmbd (x) have no effect: no such plugin is installed. Did you mean lmdb?"),
+        (
+            "[plugins.storage.lmbd]\nx = 1",
+            "storage.lmbd (x) have no effect: no such plugin is installed. Did you mean lmdb?",
+        ),
         ("[plugins.auth.argon]\nmemlimit = 'moderate'", "Did you mean argon2?"),
         ("[plugins.transport.http]\nx = 1", "no such plugin is installed"),
         ("[plugins.auth.argon2]\nmemlimit = 'enormous'", "enormous"),

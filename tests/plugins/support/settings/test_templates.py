@@ -23,6 +23,8 @@ def read(folder, text):
         ("defaults: &a {name: a}\n<<: *a\nname: own", {"name": "own"}),
         ("defaults: &a {name: a}\n<<: *a\nname:", {}),
         ("x-a: &a {name: a}\n.b: &b {<<: *a}\n<<: [*b, {name: c}]", {"name": "a"}),
+        ("&a {<<: *a, name: a}", {"name": "a"}),
+        ("<<: {name: a, Name: b}\nname: own", {"name": "own"}),
         ("name: &a a\ninitial-cluster-token: *a", {"name": "a", "initial_cluster_token": "a"}),
     ],
 )
@@ -33,8 +35,7 @@ def test_merge_keys_and_anchors_are_resolved(tmp_path, text, settings):
 @pytest.mark.parametrize(
     ("text", "message"),
     [
-        ("<<: text", ":1: << must name another mapping"),
-        ("&a {<<: *a}", ":1: << must name another mapping"),
+        ("name: a\n<<: text", "(?s)is not valid YAML: .*expected a mapping or list of mappings for merging.*line 2"),
         ("[a]: b", ":1: expected the name of a setting"),
         ("client-transport-securty: &a {auto-tls: true}\npeer-transport-security: *a", "unknown setting"),
     ],
