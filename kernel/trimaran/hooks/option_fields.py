@@ -9,6 +9,7 @@ import sys
 import typing
 from collections import ChainMap
 from collections.abc import Mapping
+from contextlib import suppress
 from functools import lru_cache
 from pathlib import Path
 from typing import Any, Final, NamedTuple
@@ -113,7 +114,8 @@ def _file_text(path: str) -> str:
         data = file.read(_SECRET_BYTES_MAX + 1)
     if len(data) > _SECRET_BYTES_MAX:
         raise OSError("it is larger than 1 MiB")
-    try:
-        return data.decode("utf-16" if data.startswith((b"\xff\xfe", b"\xfe\xff")) else "utf-8-sig")
-    except UnicodeDecodeError:  # its text would quote a byte of the secret
-        raise OSError("it is not UTF-8 text") from None
+    with suppress(UnicodeDecodeError):  # its text would quote a byte of the secret
+        text = data.decode("utf-8-sig")
+        if "\0" not in text:  # ASCII in a wider encoding would otherwise pass as another secret
+            return text
+    raise OSError("it is not UTF-8: save the file as UTF-8")

@@ -22,12 +22,12 @@ from nacl.signing import SigningKey, VerifyKey
 
 from trimaran_jwt.compact import decode
 from trimaran_jwt.signing import BadKeyError, Private, Public
-from trimaran_support.text import without_bom
+from trimaran_support.text import NotTextError, text_of
 
 _KEY_BYTES: Final = 32
 _PKCS8_V2: Final = bytes.fromhex("3051020101300506032b657004220420")
 _PKCS8_V2_PUBLIC: Final = bytes.fromhex("812100")
-_HEX = re.compile(rb"[0-9a-fA-F]{64}\s*\Z")
+_HEX = re.compile(r"[0-9a-fA-F]{64}\s*\Z")
 
 
 class Ed25519:
@@ -70,8 +70,9 @@ def _public(key: VerifyKey) -> Public:
 
 
 def _raw(content: bytes) -> bytes | None:
-    if _HEX.match(text := without_bom(content)):
-        return bytes.fromhex(text.decode("ascii"))
+    with suppress(NotTextError):  # 32 raw bytes are not text
+        if _HEX.match(text := text_of(content)):
+            return bytes.fromhex(text.strip())
     return content if len(content) == _KEY_BYTES else None
 
 

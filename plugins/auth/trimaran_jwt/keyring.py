@@ -20,7 +20,7 @@ from trimaran_jwt.options import JwtOptions
 from trimaran_jwt.signing import BadKeyError, KeyKind, Private, Public, Sign, Verify
 from trimaran_support.key_files import exposure
 from trimaran_support.locations import expand_home
-from trimaran_support.text import is_utf16
+from trimaran_support.text import encoding_note
 
 #: An RSA key of 16384 bits takes 13 KiB as PEM.
 _FILE_BYTES_MAX: Final = 64 * 1024
@@ -95,7 +95,7 @@ def _private(kind: KeyKind, options: JwtOptions, log: Logger) -> Private | None:
     try:
         return kind.private(content)
     except BadKeyError as error:
-        raise AuthError(f"priv_key {options.priv_key} is invalid: expected {error}") from error
+        raise AuthError(f"priv_key {options.priv_key} is invalid: expected {error}{encoding_note(content)}") from error
 
 
 def _own(kind: KeyKind, options: JwtOptions, private: Private | None) -> Public | None:
@@ -113,7 +113,7 @@ def _public(kind: KeyKind, option: str, path: str) -> Public:
     try:
         return kind.public(content)
     except BadKeyError as error:
-        raise AuthError(f"{option} {path} is invalid: expected {error}") from error
+        raise AuthError(f"{option} {path} is invalid: expected {error}{encoding_note(content)}") from error
 
 
 def _content(option: str, path: str) -> tuple[bytes, int]:
@@ -129,6 +129,4 @@ def _content(option: str, path: str) -> tuple[bytes, int]:
         raise AuthError(
             f"{option} {path} is larger than {_FILE_BYTES_MAX} bytes, so it cannot be a key: check the path"
         )
-    if is_utf16(content) and "-----BEGIN" in content.decode("utf-16", "replace"):  # a secret may begin like this too
-        raise AuthError(f"{option} {path} is UTF-16: save it as UTF-8")
     return content, mode

@@ -25,7 +25,7 @@ from trimaran_cli.values import Parsed, Urls, UserFile, UserPath
 from trimaran_settings.build import by_scheme
 from trimaran_settings.model import SETTINGS
 from trimaran_settings.plugin_options import with_option_flags
-from trimaran_support.text import is_utf16, without_bom
+from trimaran_support.text import NotTextError, text_of
 from trimaran_tools.salvage.report import Report, SalvageError
 from trimaran_tools.salvage.run import DEFAULT_BUMP, Salvaged
 from trimaran_tools.salvage.run import salvage as run_salvage
@@ -131,8 +131,11 @@ def _config(target: Path, flags: dict[str, Any]) -> NodeConfig:
 def _password(file: BinaryIO | None) -> bytes | None:
     if file is None:
         return None
-    line = file.readline()
-    password = without_bom(line + file.read() if is_utf16(line) else line).partition(b"\n")[0].rstrip(b"\r")
+    try:
+        text = text_of(file.read())  # all of it: the first line alone may pass as UTF-8 although the file is not
+    except NotTextError as error:
+        raise click.UsageError(f"--root-password-file {file.name} {error}") from None
+    password = text.partition("\n")[0].rstrip("\r").encode()
     if not password:
         raise click.UsageError("the first line of --root-password-file is empty")
     return password

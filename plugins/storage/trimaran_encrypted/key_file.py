@@ -12,7 +12,7 @@ from typing import NamedTuple
 from trimaran.hooks.storage import StorageError
 from trimaran_encrypted.cipher import Key
 from trimaran_support.key_files import write_private
-from trimaran_support.text import is_utf16
+from trimaran_support.text import NotTextError, text_of
 
 ACTIVE, STANDBY = "active", "standby"
 
@@ -44,16 +44,14 @@ def retired_path(path: Path, key_id: str) -> Path:
 
 def read_key_file(path: Path) -> KeyFile:
     try:
-        content = path.read_bytes()
+        text = text_of(path.read_bytes())
     except OSError as error:
         raise KeyFileError(
             f"cannot read the key file {path}: {error.strerror or error}. Existing data needs its original key file; "
             "for a new deployment, create one with `trimaran encryption add-key`"
         ) from error
-    # Comments may be in any encoding.
-    text = content.decode("utf-16" if is_utf16(content) else "utf-8-sig", errors="replace")
-    if "\0" in text:
-        raise KeyFileError(f"the key file {path} is binary, or UTF-16 without a byte-order mark: save it as UTF-8")
+    except NotTextError as error:
+        raise KeyFileError(f"the key file {path}, line {error.line} {error}") from None
     lines = [
         _parse(f"{path}, line {number}", line)
         for number, line in enumerate(map(str.strip, text.splitlines()), 1)

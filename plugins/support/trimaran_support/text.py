@@ -1,8 +1,7 @@
-"""Decodes text files: UTF-8, or the encoding given by a byte-order mark. The locale does not matter."""
+"""Decodes text files: UTF-8, with or without a byte-order mark. The locale does not matter."""
 
 from __future__ import annotations
 
-import codecs
 import unicodedata
 
 
@@ -18,28 +17,25 @@ class NotTextError(ValueError):
         return type(self), (self.line, self.reason)
 
 
-def is_utf16(content: bytes) -> bool:
-    """Whether it begins with a byte-order mark of UTF-16."""
-    return content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-
-
-def without_bom(content: bytes) -> bytes:
-    """As UTF-8 if it begins with a byte-order mark; otherwise unchanged, because it need not be text."""
-    return content.decode("utf-16", "replace").encode() if is_utf16(content) else content.removeprefix(codecs.BOM_UTF8)
-
-
 def text_of(content: bytes) -> str:
-    """Decode UTF-8, or UTF-16 with a byte-order mark. Raises NotTextError."""
-    encoding = "utf-16" if is_utf16(content) else "utf-8-sig"
+    """Decode UTF-8, and drop a byte-order mark. Raises NotTextError, also for a NUL byte."""
     try:
-        text = content.decode(encoding)
+        text = content.decode("utf-8-sig")
     except UnicodeDecodeError as error:
-        reason = "is not UTF-8" if encoding == "utf-8-sig" else "is truncated or malformed UTF-16"
-        raise NotTextError(content.count(b"\n", 0, error.start) + 1, reason) from None
-    if "\0" in text:
+        raise NotTextError(error.object.count(b"\n", 0, error.start) + 1, "is not UTF-8") from None
+    if "\0" in text:  # ASCII in a wider encoding would otherwise pass as other text
         line = text.count("\n", 0, text.index("\0")) + 1
-        raise NotTextError(line, "contains NUL bytes, like UTF-16 without a byte-order mark")
+        raise NotTextError(line, "contains NUL bytes, so it is not UTF-8")
     return text
+
+
+def encoding_note(content: bytes) -> str:
+    """Text to append to the error about a file that may be binary, such as a key. Empty if it is UTF-8."""
+    try:
+        text_of(content)
+    except NotTextError:
+        return " (if it is text, it is not UTF-8: save the file as UTF-8)"
+    return ""
 
 
 def invisible_note(text: str, tab_line: int = 0) -> str:

@@ -15,7 +15,7 @@ from os import PathLike
 from pathlib import Path
 from typing import Any, Final
 
-from trimaran_support.text import is_utf16
+from trimaran_support.text import encoding_note
 
 #: Types accepted as file paths.
 FilePath = str | PathLike[str]
@@ -194,7 +194,5 @@ def read_file(what: str, path: FilePath) -> bytes:
 def _check(what: str, path: FilePath, needed: bytes) -> None:
     content = read_file(what, path)
     if needed not in content:
-        reason = (
-            "is UTF-16: save it as UTF-8" if is_utf16(content) else f"has no {needed.rstrip(b'-').decode().lower()}"
-        )
-        raise TlsFileError(f"{what} cannot be read as PEM: it {reason}")
+        missing = needed.rstrip(b"-").decode().lower()
+        raise TlsFileError(f"{what} cannot be read as PEM: it has no {missing}{encoding_note(content)}")

@@ -20,7 +20,7 @@ from trimaran_nacl.noise import KeyPair, fresh_key_pair, key_pair
 from trimaran_support.key_files import exposure, write_private
 from trimaran_support.revoked_keys import KEY_PATTERN
 from trimaran_support.sockets import host_and_port
-from trimaran_support.text import without_bom
+from trimaran_support.text import NotTextError, text_of
 
 SCHEME: Final = "nacl"
 #: Default name in the data directory; the option `key_file` overrides it.
@@ -95,7 +95,9 @@ def read_key(path: Path) -> KeyPair:
     """Raises TransportError for a file that is missing, has no valid key, or is readable by other users."""
     try:
         with open(path, "rb") as file:
-            text = without_bom(file.read(1024)).decode("ascii", "replace").strip()
+            text = text_of(file.read(1024)).strip()
+    except NotTextError as error:
+        raise TransportError(f"the secret key in {path} {error}") from None
     except FileNotFoundError as error:
         raise TransportError(
             f"there is no secret key in {path}: generate one with `trimaran keygen {path}`, and give the other "

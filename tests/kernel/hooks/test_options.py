@@ -113,9 +113,7 @@ def test_unresolved_type_does_not_affect_the_other_fields():
     assert options(Derived, price="1,5", groups="a,b", port="1", admins="c") == Derived("1,5", ["a", "b"], 1, ["c"])
 
 
-@pytest.mark.parametrize(
-    "content", [b"p\xc3\xa4 ss", b"p\xc3\xa4 ss\n", b"\xef\xbb\xbfp\xc3\xa4 ss\r\n", "p\xe4 ss\r\n".encode("utf-16")]
-)
+@pytest.mark.parametrize("content", [b"p\xc3\xa4 ss", b"p\xc3\xa4 ss\n", b"\xef\xbb\xbfp\xc3\xa4 ss\r\n"])
 def test_secret_comes_from_a_file(content, tmp_path):
     (tmp_path / "secret").write_bytes(content)
     assert option(str, {"from_file": tmp_path / "secret"}) == "p\xe4 ss"
@@ -141,7 +139,9 @@ def test_secret_from_a_variable_is_converted_but_never_quoted(monkeypatch):
         ({"from_env": "NOT_SET"}, "the variable NOT_SET is not set"),
         ({"from_file": "missing"}, "the file missing cannot be read"),
         ({"from_file": "empty"}, "the file empty is empty"),
-        ({"from_file": "latin"}, "not UTF-8"),
+        ({"from_file": "latin"}, "the file latin cannot be read: it is not UTF-8: save the file as UTF-8"),
+        ({"from_file": "utf-16"}, "it is not UTF-8"),
+        ({"from_file": "utf-16-le"}, "it is not UTF-8"),
         ({"from_file": "/dev/zero"}, "larger than 1 MiB"),
     ],
 )
@@ -149,6 +149,8 @@ def test_unusable_secret_is_refused(reference, error, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     Path("empty").write_text("\n")
     Path("latin").write_bytes(b"p\xe4ss")
+    for encoding in ("utf-16", "utf-16-le"):
+        Path(encoding).write_text("pass", encoding)
     with pytest.raises(PluginError, match=error):
         option(str | None, reference)
 

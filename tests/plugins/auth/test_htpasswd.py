@@ -46,8 +46,6 @@ TEXT = f"# staff\n\n{ALICE}\n  \n{ZOE}\n"
         TEXT.strip().encode(),
         codecs.BOM_UTF8 + TEXT.encode(),
         codecs.BOM_UTF8 + f"{ALICE}\n{ZOE}".encode(),
-        codecs.BOM_UTF16_LE + TEXT.encode("utf-16-le"),
-        codecs.BOM_UTF16_BE + TEXT.replace("\n", "\r\n").encode("utf-16-be"),
         TEXT.replace("\n", "\r\n").encode(),
         TEXT.replace("\n", "\r").encode(),
         TEXT.replace("\n", " \t\n").encode(),
@@ -93,11 +91,12 @@ def test_an_invalid_line_is_reported_with_a_remedy(content: str, message: str) -
     ("content", "message"),
     [
         (f"{ALICE}\n{ZOE}".encode("latin-1"), "line 2 is not UTF-8: save the file as UTF-8"),
-        (f"{ALICE}\n".encode("utf-16-le"), "line 1 contains NUL bytes, like UTF-16 without a byte-order mark"),
-        (codecs.BOM_UTF16_LE + ALICE.encode("utf-16-le")[:-1], "line 1 is truncated or malformed UTF-16"),
+        (f"{ALICE}\n".encode("utf-16-le"), "line 1 contains NUL bytes, so it is not UTF-8: save the file as UTF-8"),
+        (TEXT.encode("utf-16"), "line 1 is not UTF-8: save the file as UTF-8"),
+        (codecs.BOM_UTF8 + b"\n\xe9", "line 2 is not UTF-8"),
     ],
 )
-def test_an_undetectable_encoding_is_refused(content: bytes, message: str) -> None:
+def test_another_encoding_is_refused(content: bytes, message: str) -> None:
     with pytest.raises(FileError, match=message):
         read_users(content)
 

@@ -513,11 +513,11 @@ def test_an_invalid_key_is_refused_with_the_expected_format(
     assert not [line for line in secrets if line in str(refused.value)]
 
 
-def test_a_utf_16_key_file_is_reported_as_such(tmp_path: Path) -> None:
+def test_a_key_file_that_is_not_utf8_is_reported_as_such(tmp_path: Path) -> None:
     path = tmp_path / "key"
     path.touch(0o600)
     path.write_bytes(private_pem("RS256").decode().encode("utf-16"))
-    with pytest.raises(AuthError, match=f"priv_key {path} is UTF-16: save it as UTF-8"):
+    with pytest.raises(AuthError, match=f"priv_key {path} is invalid: .* is not UTF-8: save the file as UTF-8"):
         tokens(sign_method="RS256", priv_key=str(path))
 
 

@@ -172,7 +172,7 @@ def test_the_cache_is_bounded_and_follows_a_users_groups():
     assert len(policy._cache) == CACHED_USERS_MAX
 
 
-@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 def test_files_from_windows_are_read(encoding):
     assert parse(POLICY.replace("\n", "\r\n").encode(encoding)) == parse(POLICY.encode())
 
@@ -181,6 +181,8 @@ def test_files_from_windows_are_read(encoding):
     ("content", "message"),
     [
         (b"# nothing\n", "defines no roles"),
+        ("[roles.a]".encode("utf-16"), "is not UTF-8: save the file as UTF-8"),
+        ("[roles.a]".encode("utf-16-le"), "is not UTF-8: save the file as UTF-8"),
         (b"[roles.a", "invalid TOML"),
         ("[roles.a]\nadmin =\xa0true".encode(), "line 2 has an invisible character: no-break space"),
         ('[roles.a]\n"admin\u200b" = true'.encode(), "zero width space"),

@@ -180,9 +180,10 @@ def test_passwords_are_prompted_for_and_never_echoed(tmp_path: Path) -> None:
         assert trimaran(server, "auth", "enable").out == "Authentication Enabled\n"
         asked = trimaran(server, "--user", "root", "get", "k", stdin="secret\n")
         assert asked.code == 0
-        saved = "päss\r\n".encode("utf-16")
+        saved = "päss\r\n".encode("utf-8-sig")
         trimaran(server, "--user", "root:secret", "user", "add", "other", "--interactive=false", stdin=saved)
         assert trimaran(server, "--user", "other:päss", "user", "get", "other").out == "User: other\nRoles:\n"
+        assert trimaran(server, "--user", "other", "user", "get", "other", stdin=saved).out == "User: other\nRoles:\n"
         status = trimaran(server, "auth", "status", ETCDCTL_USER="root", ETCDCTL_PASSWORD="secret")
         assert status.out.startswith("Authentication Status: true\nAuthRevision: ")
         nobody = trimaran(server, "get", "k")
@@ -223,7 +224,7 @@ def test_binary_keys_and_values_round_trip(server: Server) -> None:
     assert '"raw\\xff"' in trimaran(server, "get", key, "-w", "table").out
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 def test_stdin_accepts_windows_encodings(server: Server, encoding: str) -> None:
     lines = 'value("größe") = "1"\r\n\r\nput größe 2\r\n\r\nput größe 1\r\n\r\n'
     for said in ("FAILURE", "SUCCESS"):
@@ -232,12 +233,24 @@ def test_stdin_accepts_windows_encodings(server: Server, encoding: str) -> None:
     assert trimaran(server, "del", "größe").code == 0
 
 
-def test_truncated_stdin_is_rejected(server: Server) -> None:
-    cut = trimaran(server, "txn", stdin="\n\n\n".encode("utf-16")[:-1])
-    assert (cut.code, cut.err) == (
-        3,
-        "Error: standard input, line 3 is truncated or malformed UTF-16: save the file as UTF-8\n",
-    )
+@pytest.mark.parametrize("encoding", ["utf-16", "utf-16-le", "utf-16-be", "cp1252"])
+@pytest.mark.parametrize(
+    ("command", "text"),
+    [
+        ("txn", "\r\nput größe 1\r\n\r\n\r\n"),
+        ("user add new --interactive=false", "päss\r\n"),
+        ("user add new", "päss\r\npäss\r\n"),
+        ("user passwd new --interactive=false", "päss\r\n"),
+        ("--user new get k", "päss\r\n"),
+    ],
+)
+def test_stdin_in_another_encoding_is_rejected(server: Server, command: str, text: str, encoding: str) -> None:
+    if encoding in ("utf-16-le", "utf-16-be"):
+        text = text.replace("ä", "a")  # the bytes are then valid UTF-8, with NULs
+    refused = trimaran(server, *command.split(), stdin=text.encode(encoding))
+    assert refused.code == 3
+    assert "standard input" in refused.err
+    assert refused.err.endswith("is not UTF-8: save the file as UTF-8\n")
 
 
 def test_name_that_is_not_utf8_is_rejected(server: Server) -> None:

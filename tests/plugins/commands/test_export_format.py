@@ -29,7 +29,7 @@ def test_the_file_is_readable_and_safe_for_a_terminal():
     assert FILE.decode().replace("\n", "").isprintable()
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 def test_encoding_layout_and_chunk_boundaries_do_not_matter(encoding, monkeypatch):
     indented = json.dumps(json.loads(FILE), indent="\t", sort_keys=True).replace("\n", "\r\n")
     for size in range(2, 100):
@@ -47,6 +47,8 @@ def test_every_truncation_is_rejected():
     ("content", "message"),
     [
         (FILE + FILE, "after the end"),
+        (FILE.decode().encode("utf-16"), "is not UTF-8: save the file as UTF-8"),
+        ("{}".encode("utf-16-le"), "is not UTF-8: save the file as UTF-8"),
         (FILE.replace(b"export/1", b"export/2"), "unknown format"),
         (FILE.replace(b'"value": ""', b'"valeu": ""'), "unknown field"),
         (FILE.replace(b'"value": "",', b""), "exactly one"),

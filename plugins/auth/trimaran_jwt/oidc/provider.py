@@ -22,7 +22,7 @@ from trimaran_jwt.keyring import Keyring, key_kind_for
 from trimaran_jwt.oidc.options import OidcOptions, is_local, is_trusted_url
 from trimaran_jwt.signing import BadKeyError, Public, Verify
 from trimaran_support.locations import expand_home
-from trimaran_support.text import text_of
+from trimaran_support.text import NotTextError, text_of
 
 DISCOVERY: Final = "/.well-known/openid-configuration"
 #: Kubernetes serves its key set only as the second type (RFC 7517, 8.5). Any response is parsed as JSON.
@@ -133,6 +133,8 @@ class Provider:
             return ""
         try:
             token = text_of(Path(expand_home(options.token_file)).read_bytes()).strip()
+        except NotTextError as error:
+            raise ProviderError(f"token_file {options.token_file} {error}") from error
         except (OSError, ValueError) as error:
             raise ProviderError(f"token_file {options.token_file} cannot be read: {error}") from error
         if not re.fullmatch("[!-~]+", token):  # http.client would quote it in its error

@@ -15,6 +15,7 @@ from typing import Final, NamedTuple
 
 import trimaran
 from trimaran_support.locations import expand_home, path_mistake
+from trimaran_support.text import NotTextError, text_of
 
 SCHEME: Final = "profile://"
 FILE: Final = "env"
@@ -44,6 +45,8 @@ def read_profile(location: str) -> Profile:
         raise trimaran.ConfigError(f"{SCHEME} takes a profile's folder: remove /{FILE} from its end")
     try:
         values = {name: _value(file, name, rest) for name, rest in _assignments(file).items()}
+    except NotTextError as error:
+        raise trimaran.ConfigError(f"{file}:{error.line} {error}") from error
     except (OSError, UnicodeError) as error:
         raise trimaran.ConfigError(
             f"cannot read the client profile in {file.parent} ({error}): pass a folder that `trimaran cluster add-user` "
@@ -61,14 +64,15 @@ def read_profile(location: str) -> Profile:
 
 
 def is_profile(folder: Path) -> bool:
-    with suppress(OSError, UnicodeError):
+    with suppress(OSError, NotTextError):
         return (folder / FILE).is_file() and _ENDPOINTS in _assignments(folder / FILE)
     return False
 
 
 def _assignments(file: Path) -> dict[str, str]:
     """The rest of the line for each variable. As in the shell, the last assignment counts."""
-    return dict(_ASSIGNMENT.findall(file.read_text("utf-8-sig")))
+    text = text_of(file.read_bytes()).replace("\r", "\n")
+    return dict(_ASSIGNMENT.findall(text))
 
 
 def _value(file: Path, name: str, rest: str) -> str:

@@ -16,6 +16,7 @@ import click
 
 from trimaran_cli.ctl.exits import EXIT_BAD_FEATURE, Failed
 from trimaran_cli.ctl.grammar import CtlCommand
+from trimaran_cli.ctl.stdin import prompt_password
 from trimaran_cli.ctl.values import GoBool
 from trimaran_cli.values import Duration, Integer
 from trimaran_client.remote.endpoint import is_directory
@@ -88,7 +89,7 @@ def credentials(user: str, password: str, prompt: str) -> tuple[str, str]:
     if password:
         return user, password
     name, colon, written = user.partition(":")
-    return name, written if colon else click.prompt(prompt, hide_input=True, err=True)
+    return name, written if colon else prompt_password(prompt)
 
 
 def _option(*names: str, **kwargs: Any) -> click.Option:

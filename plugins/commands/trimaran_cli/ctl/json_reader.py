@@ -12,8 +12,6 @@ import re
 from collections.abc import Iterator
 from typing import IO, Any, Final
 
-from trimaran_support.text import is_utf16
-
 CHUNK_BYTES: Final = 256 * 1024
 _VALUE_CHARACTERS_MAX: Final = 256 * 1024 * 1024
 #: This close to the end of the buffer, a number, a literal or an escape may continue in the next chunk.
@@ -23,13 +21,13 @@ _TRUNCATED: Final = "unexpected end of the file: it is empty or truncated"
 
 
 class JsonReader:
-    """Reads UTF-8, or UTF-16 with a byte-order mark. Raises OSError, or ValueError for a mistake at `line`."""
+    """Reads UTF-8. Raises OSError, or ValueError for a mistake at `line`."""
 
     def __init__(self, source: IO[bytes]) -> None:
         self.line = 1
         self._source = source
         self._json = json.JSONDecoder(object_pairs_hook=_unique_fields)
-        self._decoder: codecs.IncrementalDecoder | None = None
+        self._decoder = codecs.getincrementaldecoder("utf-8-sig")()
         self._text = ""
         self._at = 0
         self._ended = False
@@ -96,14 +94,13 @@ class JsonReader:
             raise ValueError(f"an entry has more than {_VALUE_CHARACTERS_MAX:,} characters")
         data = self._source.read(max(CHUNK_BYTES, len(rest)))  # doubling keeps the cost of a long value linear
         self._ended = not data
-        self._decoder = self._decoder or codecs.getincrementaldecoder("utf-16" if is_utf16(data) else "utf-8-sig")()
         try:
             text = self._decoder.decode(data, self._ended)
         except UnicodeDecodeError as error:
             self.line += rest.count("\n") + error.object.count(b"\n", 0, error.start)
-            raise ValueError(_TRUNCATED if self._ended else "invalid text encoding: save the file as UTF-8") from None
+            raise ValueError(_TRUNCATED if self._ended else "the text is not UTF-8: save the file as UTF-8") from None
         if "\0" in text:
-            raise ValueError("the file contains NUL bytes: save it as UTF-8")
+            raise ValueError("the text contains NUL bytes, so it is not UTF-8: save the file as UTF-8")
         self._text, self._at = rest + text, 0
 
 

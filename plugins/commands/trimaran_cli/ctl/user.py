@@ -11,7 +11,7 @@ from trimaran_cli.ctl.grammar import CtlGroup, flag
 from trimaran_cli.ctl.printer import Table, show
 from trimaran_cli.ctl.role import role_lines
 from trimaran_cli.ctl.session import ask, call
-from trimaran_cli.ctl.stdin import input_lines
+from trimaran_cli.ctl.stdin import input_lines, prompt_password
 from trimaran_cli.ctl.stored_roles import ask_and_warn, run_and_warn
 from trimaran_client.remote.connecting import RemoteClient
 
@@ -68,7 +68,7 @@ def new_password(name: str, interactive: bool) -> str:
 
 def _prompt(question: str) -> str:
     try:
-        return str(click.prompt(question, default="", hide_input=True, show_default=False, prompt_suffix="", err=True))
+        return prompt_password(question, default="", suffix="")
     except click.Abort:
         bad_args("failed to ask password: pass it on standard input with --interactive=false")
 

@@ -30,7 +30,7 @@ from trimaran_settings.config_file import MARKS, REMOVAL_MARK, RESTORE_MARK, rea
 from trimaran_settings.keywords import resolve
 from trimaran_settings.plugin_files import identified
 from trimaran_support import revoked_keys
-from trimaran_support.text import text_of
+from trimaran_support.text import NotTextError, text_of
 
 _CONNECT_S: Final = 2.0
 _REVOCATION_LISTS: Final = ("ca.crl", "peer-ca.crl")
@@ -177,6 +177,8 @@ def read_toml(path: Path) -> Any:
     """A document that keeps its comments and layout."""
     try:
         return tomlkit.parse(text_of(path.read_bytes()))
+    except NotTextError as error:
+        raise click.ClickException(f"{path}:{error.line} {error}") from error
     except ValueError as error:
         raise click.ClickException(f"{path} is not valid TOML: {error}") from error
 

@@ -17,6 +17,7 @@ from cryptography.x509.oid import NameOID
 from trimaran_cli.deployment.certificates import CLIENT
 from trimaran_cli.deployment.directory import read_text
 from trimaran_cli.deployment.plan import ISSUED_FILE, ISSUED_FOLDER
+from trimaran_support.text import NotTextError, text_of
 
 
 def pem_blocks(path: Path, label: str) -> list[str]:
@@ -41,7 +42,11 @@ def lists_in(path: Path) -> list[tuple[str, x509.CertificateRevocationList]]:
 def recorded(directory: Path) -> dict[str, x509.Certificate]:
     """By their text. Raises ValueError for a damaged record."""
     found = list(certificates_in(path := directory / ISSUED_FILE))
-    if path.exists() and 4 * len(found) != read_text(path).count("-----"):
+    try:
+        text = text_of(path.read_bytes()) if path.exists() else ""
+    except NotTextError as error:  # it would look empty, and its certificates could not be revoked
+        raise ValueError(f"{path}:{error.line} {error}") from error
+    if 4 * len(found) != text.count("-----"):
         raise ValueError(f"{path} has a damaged certificate: restore the file, or delete that entry")
     earlier = sorted((directory / ISSUED_FOLDER).glob("*.crt"))
     return dict(found + [each for file in earlier for each in certificates_in(file)])

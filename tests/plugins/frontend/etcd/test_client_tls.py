@@ -179,7 +179,8 @@ def test_a_utf_16_certificate_is_refused_with_its_file_name(files: TlsFiles, tmp
     saved = tmp_path / "saved.pem"
     saved.write_bytes(Path(files.cert_file).read_text().encode("utf-16"))
     with pytest.raises(
-        TlsFileError, match=f"--cert-file {saved} cannot be read as PEM: it is UTF-16: save it as UTF-8"
+        TlsFileError,
+        match=f"--cert-file {saved} cannot be read as PEM: it has no certificate .* not UTF-8: save the file as UTF-8",
     ):
         port(replace(files, cert_file=saved))
 

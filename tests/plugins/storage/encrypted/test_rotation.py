@@ -247,16 +247,17 @@ def test_plain_snapshot_of_an_encrypted_member_causes_a_warning(members, key_fil
         assert not cli(*save, plain.client_urls[0]).stderr
 
 
-@pytest.mark.parametrize("encoding", ["utf-16", "utf-8-sig", "cp1252"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 def test_key_file_is_read_as_editors_save_it(key_file, encoding):
     expected = active_id(key_file)
     key_file.write_text("# clé\n" + key_file.read_text(), encoding=encoding, newline="\r\n")
     assert active_id(key_file) == expected
 
 
-def test_key_file_in_utf16_without_a_mark_is_named_as_such(key_file):
-    key_file.write_text(key_file.read_text(), encoding="utf-16-le")
-    with pytest.raises(KeyFileError, match="UTF-16"):
+@pytest.mark.parametrize(("comment", "encoding"), [("", "utf-16"), ("", "utf-16-le"), ("# clé\n", "cp1252")])
+def test_key_file_in_another_encoding_is_refused(key_file, comment, encoding):
+    key_file.write_text(comment + key_file.read_text(), encoding=encoding)
+    with pytest.raises(KeyFileError, match=f"{key_file}, line 1 .*is not UTF-8: save the file as UTF-8"):
         read_key_file(key_file)
 
 

@@ -469,7 +469,9 @@ def test_tls_and_keepalive_flags_reach_the_frontend(served: list[NodeConfig]) ->
 
 
 @pytest.mark.parametrize(
-    ("encoding", "newline"), [("utf-8-sig", "\n"), ("utf-16", "\r\n"), ("utf-8", "\r\n")], ids=["bom", "utf-16", "crlf"]
+    ("encoding", "newline"),
+    [("utf-8-sig", "\n"), ("utf-8-sig", "\r\n"), ("utf-8", "\r\n")],
+    ids=["bom", "bom and crlf", "crlf"],
 )
 @pytest.mark.parametrize(
     ("name", "text"),
