@@ -9,7 +9,6 @@ Invariants: a refused directory stays unchanged; `format` is replaced atomically
 
 from __future__ import annotations
 
-import errno
 import json
 import os
 import re
@@ -22,8 +21,8 @@ from trimaran.disk.directory_id import ID_LINE, checked_id, new_directory_id
 from trimaran.disk.forks import release_in_children
 from trimaran.disk.fsync import fsync_dir, replace_file
 from trimaran.disk.listing import is_system_file, names_in
+from trimaran.flock import try_lock, unlock
 from trimaran.hooks.storage import StorageError, StorageForeignError, StorageLockedError
-from trimaran.platforms import fcntl
 
 #: In the first line of `format`. It increases when older releases must not use the directory any more.
 FORMAT_VERSION = 3
@@ -200,7 +199,7 @@ class DataDir:
                 _holders.pop(self._lock_id, None)
                 # The file is not deleted: otherwise two processes could lock two different files of the same name.
                 os.ftruncate(lock_fd, 0)
-                fcntl.flock(lock_fd, fcntl.LOCK_UN)  # a child that was just forked may still have a copy
+                unlock(lock_fd)
         finally:
             os.close(lock_fd)
 
@@ -397,26 +396,28 @@ def _lock(path: Path) -> int:
             f"{path} was open in process {parent} when it forked this one, so it cannot be opened here. {_WORKERS_ADVICE}"
         )
     try:
-        fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        if not try_lock(fd):
+            raise _in_use(path, fd)
         os.ftruncate(fd, 0)
         os.pwrite(fd, b"%d\n" % os.getpid(), 0)
-    except OSError as error:
-        holder = os.pread(fd, 32, 0).decode("ascii", "replace").strip()
-        is_own = _file_id(fd) in _holders  # the ID in the file may be that of a process in another container
+    except BaseException:
         os.close(fd)
-        if error.errno not in (errno.EAGAIN, errno.EACCES):
-            raise
-        if is_own:
-            raise StorageLockedError(
-                f"{path} is already open in this process: use the node that has it open, close that node first, or "
-                "choose another data directory"
-            ) from error
-        who = f"process {holder}" if holder else "another process"
-        raise StorageLockedError(
-            f"{path} is in use by {who}: stop it first, with any processes that share it, or choose another data "
-            f"directory. If they are still stopping, retry in 20 s. {_WORKERS_ADVICE}"
-        ) from error
+        raise
     return fd
+
+
+def _in_use(path: Path, lock_fd: int) -> StorageLockedError:
+    if _file_id(lock_fd) in _holders:  # the ID in the file may be that of a process in another container
+        return StorageLockedError(
+            f"{path} is already open in this process: use the node that has it open, close that node first, or "
+            "choose another data directory"
+        )
+    holder = os.pread(lock_fd, 32, 0).decode("ascii", "replace").strip()
+    who = f"process {holder}" if holder else "another process"
+    return StorageLockedError(
+        f"{path} is in use by {who}: stop it first, with any processes that share it, or choose another data "
+        f"directory. If they are still stopping, retry in 20 s. {_WORKERS_ADVICE}"
+    )
 
 
 def _tighten(path: Path) -> bool:

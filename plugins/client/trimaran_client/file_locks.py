@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Final, Self
 
 from trimaran.disk.forks import release_in_children
+from trimaran.flock import try_lock
 from trimaran.platforms import fcntl, posix, register_at_fork
 
 #: No thread forks while another holds this, so that a child cannot keep a descriptor that is not yet registered.
@@ -34,13 +35,9 @@ class LockFile:
     def fileno(self) -> int:
         return self._descriptor
 
-    def try_lock(self, kind: int | None = None) -> bool:
-        """Take the lock if it is free. By default, it is exclusive."""
-        try:
-            fcntl.flock(self._descriptor, (kind or fcntl.LOCK_EX) | fcntl.LOCK_NB)
-        except BlockingIOError:
-            return False
-        return True
+    def try_lock(self, *, is_shared: bool = False) -> bool:
+        """Take the lock if it is free."""
+        return try_lock(self._descriptor, is_shared=is_shared)
 
     def is_in_place(self) -> bool:
         """Whether the path still names this file: neither it nor its directory was deleted, moved or replaced."""
@@ -75,7 +72,7 @@ def is_locked(path: Path) -> bool:
     """Whether the file is locked exclusively. A check disturbs no other check, but can make a `try_lock` fail."""
     try:
         with NO_FORK, LockFile(path, os.open(path, os.O_RDONLY)) as file:
-            return not file.try_lock(fcntl.LOCK_SH)
+            return not file.try_lock(is_shared=True)
     except (FileNotFoundError, NotADirectoryError):
         return False
 

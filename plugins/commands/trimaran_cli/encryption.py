@@ -9,7 +9,7 @@ from pathlib import Path
 
 import click
 
-from trimaran.platforms import fcntl
+from trimaran.flock import wait_for_lock
 from trimaran_cli.ctl.grammar import CtlGroup
 from trimaran_cli.rotation import reencrypt, status
 from trimaran_cli.values import UserPath
@@ -127,7 +127,7 @@ def _locked(file: Path) -> Iterator[None]:
     try:
         descriptor = os.open(file.resolve().parent, os.O_RDONLY)
         try:
-            fcntl.flock(descriptor, fcntl.LOCK_EX)
+            wait_for_lock(descriptor)
             yield
         finally:
             os.close(descriptor)

@@ -19,8 +19,8 @@ from typing import Final
 
 from trimaran.disk.datadir import LOCK, UNFINISHED_PREFIX, hold_unused, in_use, is_used, make_dirs
 from trimaran.disk.fsync import fsync_dir, replace_file
+from trimaran.flock import try_lock
 from trimaran.hooks.storage import StorageForeignError, StorageLockedError
-from trimaran.platforms import fcntl
 
 _FOLDER: Final = f"{UNFINISHED_PREFIX}backup-restore"
 #: The notes: the log's directory, which was empty, and the names that are being moved into the target.
@@ -53,10 +53,8 @@ def staged(target: Path, wal_dir: Path | None) -> Iterator[Path]:
 
 def _undo_interrupted(target: Path, wal_dir: Path | None) -> None:
     with (target / LOCK).open("ab") as lock:
-        try:
-            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            raise StorageLockedError(f"another restore into {target} is running: wait for it") from None
+        if not try_lock(lock.fileno()):
+            raise StorageLockedError(f"another restore into {target} is running: wait for it")
         _clean_up(target, wal_dir)
 
 

@@ -9,7 +9,6 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-from trimaran.platforms import fcntl
 from trimaran_client.file_locks import NO_FORK, LockFile
 from trimaran_client.remote.endpoint import DIRECTORY_SOCKET, ServerEndpoint, is_directory
 from trimaran_client.remote.failures import DialFailed, describe_error
@@ -30,9 +29,11 @@ class Visits:
                 self._locks.pop(endpoint.url).close()
             if endpoint.url not in self._locks:
                 self._locks[endpoint.url] = _open(Path(endpoint.url))
-            fcntl.flock(self._locks[endpoint.url], fcntl.LOCK_SH | fcntl.LOCK_NB)
+            is_locked = self._locks[endpoint.url].try_lock(is_shared=True)
         except OSError as error:
             raise DialFailed(f"cannot lock the folder of its socket: {describe_error(error)}") from error
+        if not is_locked:
+            raise DialFailed("cannot lock the folder of its socket: another process has locked it")
 
     def close(self) -> None:
         while self._locks:

@@ -21,7 +21,7 @@ import click
 import trio
 
 from trimaran.disk.datadir import is_used
-from trimaran.platforms import fcntl
+from trimaran.flock import try_lock
 from trimaran_cli.deployment.directory import members_in, require_no_copy, shell_word
 from trimaran_cli.deployment.plan import CONFIG_FILE, LOG_FILE
 from trimaran_cli.deployment.remedies import after_failed_start
@@ -183,11 +183,9 @@ async def _cancel_on_signal(signals: AsyncIterator[int], members: trio.CancelSco
 def _open_log(folder: Path) -> BinaryIO:
     """Open and lock a member's log file. The member inherits the lock, and holds it until it exits."""
     log = open(folder / LOG_FILE, "ab", opener=partial(os.open, mode=0o600))  # noqa: SIM115
-    try:
-        fcntl.flock(log, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except BlockingIOError:
+    if not try_lock(log.fileno()):
         log.close()
-        raise click.ClickException(f"{folder} is already running, or is still shutting down") from None
+        raise click.ClickException(f"{folder} is already running, or is still shutting down")
     return log
 
 

@@ -17,8 +17,8 @@ from typing import Final
 from trimaran.disk.datadir import make_dirs
 from trimaran.disk.forks import release_in_children
 from trimaran.disk.listing import names_in
+from trimaran.flock import try_lock, unlock
 from trimaran.hooks.storage import StorageError, StorageForeignError, StorageLockedError
-from trimaran.platforms import fcntl
 
 #: Increases with any change of what cache.py and progress.py store. A cache of another format is discarded.
 FORMAT: Final = 3
@@ -49,12 +49,10 @@ class CacheDirectory:
             )
 
     def _lock(self) -> None:
-        try:
-            fcntl.flock(self._fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError as error:
+        if not try_lock(self._fd):
             raise StorageLockedError(
                 f"--state-cache-dir {self.path} is in use by another member: give each member its own directory"
-            ) from error
+            )
 
     def fileno(self) -> int:
         return self._fd
@@ -85,5 +83,5 @@ class CacheDirectory:
         fd, self._fd = self._fd, -1
         if fd >= 0:
             if self._process_id == os.getpid():
-                fcntl.flock(fd, fcntl.LOCK_UN)  # a child that was just forked may still have a copy
+                unlock(fd)
             os.close(fd)

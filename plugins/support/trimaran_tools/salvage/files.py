@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from trimaran.disk.datadir import LOCK, LOG_LINK, check_no_etcd, in_use, is_used
-from trimaran.platforms import fcntl
+from trimaran.flock import try_lock
 from trimaran_tools.salvage.report import Report, SalvageError
 
 #: Not zeros, which would pass for the end of a log.
@@ -45,10 +45,8 @@ def locked(source: Path) -> Iterator[None]:
         yield
         return
     with (source / LOCK).open("rb") as file:
-        try:
-            fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
-        except BlockingIOError:
-            raise SalvageError(f"{source} is in use: stop its member first") from None
+        if not try_lock(file.fileno(), is_shared=True):
+            raise SalvageError(f"{source} is in use: stop its member first")
         yield
 
 
