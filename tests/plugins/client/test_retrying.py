@@ -10,11 +10,11 @@ import pytest
 from trimaran.api import errors
 from trimaran.api.errors import ERRORS, ApiError, StatusCode, StatusError
 from trimaran.api.services import RPCS
+from trimaran.backoff import Backoff
 from trimaran_client.remote.failures import ConnectionLost, NotSent
 from trimaran_client.remote.retrying import (
     PERSISTENT_STREAMS,
     READ_ONLY,
-    Backoff,
     RetryVerdict,
     classify_error,
     member_at_fault,
@@ -90,12 +90,12 @@ def test_member_is_blamed_for_its_state_and_not_for_invalid_requests() -> None:
 
 
 def test_backoff_doubles_up_to_a_limit() -> None:
-    backoff = Backoff(random.Random(7), 0.1, 1.0)
-    waits = [backoff.next_s() for _ in range(20)]
+    backoff = Backoff(0.1, 1.0, random.Random(7))
+    waits = [backoff.next_wait() for _ in range(20)]
     for number, wait in enumerate(waits):
         full = min(0.1 * 2**number, 1.0)
         assert full / 2 <= wait <= full
     assert len(set(waits)) == len(waits)
     assert all(later > earlier / 2 for earlier, later in pairwise(waits))
     backoff.reset()
-    assert backoff.next_s() <= 0.1
+    assert backoff.next_wait() <= 0.1

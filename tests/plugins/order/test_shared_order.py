@@ -15,10 +15,10 @@ from trimaran.hooks.order import AwayError, Position, SharedLogError, TrimmedErr
 from trimaran.member.base.config import MemberConfig
 from trimaran.order import UNKNOWN, Role
 from trimaran_parts.shared_log.appender import GATHER_THRESHOLD, Appender
-from trimaran_parts.shared_log.backoff import Backoff
 from trimaran_parts.shared_log.batch import decode_batch, encode_batch
 from trimaran_parts.shared_log.calls import Calls
 from trimaran_parts.shared_log.core import SharedJobs, SharedOrder
+from trimaran_parts.shared_log.retry_timer import RetryTimer
 from trimaran_parts.shared_log.snapshot import LoadedSnapshot
 from trimaran_testing.sim.shared_log import MemoryLog
 
@@ -60,7 +60,7 @@ class Writer:
         self.jobs = ManualJobs()
         self.owner = NoneMock(end=START)
         calls = Calls(self.log, self.jobs, self.jobs, None)
-        self.appender = Appender(calls, Random(1), 100, Backoff(1), GATHER_THRESHOLD, self.owner)
+        self.appender = Appender(calls, Random(1), 100, RetryTimer(1), GATHER_THRESHOLD, self.owner)
 
     def tick(self) -> None:
         self.appender.tick()

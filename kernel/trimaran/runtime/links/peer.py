@@ -15,6 +15,7 @@ from typing import Protocol
 
 import trio
 
+from trimaran.backoff import Backoff
 from trimaran.failures import failures_of
 from trimaran.hooks.transport import Link, LinkError, PromptLink
 from trimaran.member.parts.peer_rpc_codec import PeerMethod, PeerRpc
@@ -213,14 +214,16 @@ class Peer:
             self._main.flush()
 
     async def run(self) -> None:
-        wait_s, logged, attempt = REDIAL_S, "", 0
+        backoff = Backoff(REDIAL_S, REDIAL_MAX_S)
+        logged, attempt = "", 0
         with self._scope:
             while True:
                 url = self.urls[attempt % len(self.urls)] if self.urls else ""
                 attempt += 1
                 try:
                     link = await self._peers.dial(url, self._peers.greeting(Purpose.MESSAGES, self.id))
-                    wait_s, logged = REDIAL_S, ""
+                    backoff.reset()
+                    logged = ""
                     await self._keep(link, url)
                 except DataLostError as error:
                     self._peers.data_lost(error)
@@ -234,9 +237,8 @@ class Peer:
                 except OutdatedError as error:
                     self._peers.outdated(error)
                 self._nudged = trio.Event()
-                with trio.move_on_after(_jittered(wait_s)):
+                with trio.move_on_after(_jittered(backoff.next_wait())):
                     await self._nudged.wait()
-                wait_s = min(2 * wait_s, REDIAL_MAX_S)
 
     async def _keep(self, link: Link, url: str) -> None:
         """Send messages until the main link breaks. Raises LinkError."""
@@ -256,7 +258,7 @@ class Peer:
                 await link.aclose()
 
     async def _keep_vital(self, url: str) -> None:
-        wait_s = REDIAL_S
+        backoff = Backoff(REDIAL_S, REDIAL_MAX_S)
         while True:
             try:
                 link = await self._peers.dial(url, self._peers.greeting(Purpose.MESSAGES, self.id))
@@ -268,8 +270,7 @@ class Peer:
                         await link.aclose()
             except (LinkError, RemovedError, OutdatedError):  # the main link reports why, when it meets the same
                 self._metrics.send_failures += 1
-            await trio.sleep(_jittered(wait_s))
-            wait_s = min(2 * wait_s, REDIAL_MAX_S)
+            await trio.sleep(_jittered(backoff.next_wait()))
 
     def _ponged(self, report: bytes, round_trip_s: float | None, *, is_timed: bool) -> None:
         self.witness.note(report)

@@ -18,11 +18,12 @@ import anyio
 from trimaran.api import errors
 from trimaran.api import messages as pb
 from trimaran.api.errors import ApiError, StatusCode
+from trimaran.backoff import Backoff, Random
 from trimaran_client.log_relay import LOG
 from trimaran_client.remote.channel import Channel, ChannelSettings
 from trimaran_client.remote.endpoint import ServerEndpoint
 from trimaran_client.remote.failures import NotSent
-from trimaran_client.remote.retrying import Backoff, Random, member_at_fault
+from trimaran_client.remote.retrying import member_at_fault
 from trimaran_client.tasks import Starter, Tasks
 
 #: The maximum lag of a member, in log entries; etcd's servers reject proposals at the same lag.
@@ -227,7 +228,7 @@ class Balancer:
 
     async def _keep(self, sub: Subchannel) -> None:
         """Keep the endpoint connected until it is dropped; then let running calls finish."""
-        backoff = Backoff(self._random, _DIAL_FIRST_S, _DIAL_LONGEST_S)
+        backoff = Backoff(_DIAL_FIRST_S, _DIAL_LONGEST_S, self._random)
         with anyio.CancelScope() as sub.scope:
             while not sub.dropped:
                 try:
@@ -237,7 +238,7 @@ class Balancer:
                     sub.failures += 1
                     sub.wanted = anyio.Event()
                     self._note_change()
-                    await self._pause(sub, backoff.next_s())
+                    await self._pause(sub, backoff.next_wait())
                     continue
                 backoff.reset()
                 sub.error = None
@@ -256,9 +257,9 @@ class Balancer:
 
     async def _probe(self, sub: Subchannel) -> None:
         """Check the status of a skipped endpoint until it is healthy."""
-        backoff = Backoff(self._random, _PROBE_FIRST_S, _PROBE_LONGEST_S)
+        backoff = Backoff(_PROBE_FIRST_S, _PROBE_LONGEST_S, self._random)
         while True:
-            await anyio.sleep(backoff.next_s())
+            await anyio.sleep(backoff.next_wait())
             if sub.dropped:
                 return
             why = await self._diagnose(sub)

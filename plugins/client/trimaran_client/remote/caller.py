@@ -14,6 +14,7 @@ import anyio
 from trimaran.api import errors
 from trimaran.api import messages as pb
 from trimaran.api.errors import ApiError
+from trimaran.backoff import Backoff, Random
 from trimaran_client.backend import CALL_METADATA, CallOptions
 from trimaran_client.closed import ClientClosed, OwnLoop
 from trimaran_client.detached import DETACHMENT, DetachedCalls
@@ -27,12 +28,11 @@ from trimaran_client.remote.retrying import (
     PERSISTENT_STREAMS,
     READ_ONLY,
     STALE_TOKEN,
-    Backoff,
-    Random,
     RetryVerdict,
     adjust_retry_safe,
     classify_error,
     is_final,
+    retry_backoff,
 )
 from trimaran_client.remote.tokens import ClientToken
 from trimaran_client.system import SYSTEM
@@ -453,8 +453,8 @@ class _Attempts(Generic[T]):
 
     async def _pause(self) -> None:
         if self._backoff is None:
-            self._backoff = Backoff(self._caller.random)
-        await self._within(anyio.sleep(self._backoff.next_s()))
+            self._backoff = retry_backoff(self._caller.random)
+        await self._within(anyio.sleep(self._backoff.next_wait()))
 
     async def _within(self, wait: Awaitable[R]) -> R:
         """Await `wait` within the call's deadline. Raises _TimedOut."""

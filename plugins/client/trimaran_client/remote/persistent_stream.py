@@ -19,7 +19,7 @@ from trimaran_client.remote.balancer import Subchannel
 from trimaran_client.remote.caller import RemoteCaller
 from trimaran_client.remote.channel import Channel, ChannelStream, Metadata
 from trimaran_client.remote.failures import ConnectionLost, NotSent
-from trimaran_client.remote.retrying import Backoff, RetryVerdict, classify_error
+from trimaran_client.remote.retrying import RetryVerdict, classify_error, retry_backoff
 from trimaran_client.tasks import Tasks
 
 #: The number of consecutive rejections after which no new token is requested.
@@ -79,7 +79,7 @@ class PersistentStream:
         self._work.set()
 
     async def _run(self) -> None:
-        backoff = Backoff(self._caller.random)
+        backoff = retry_backoff(self._caller.random)
         tokens_refused = 0
         try:
             while self._handler.wanted:
@@ -101,7 +101,7 @@ class PersistentStream:
                         self._handler.on_failed(failed)
                 elif verdict is RetryVerdict.RAISE:
                     self._handler.on_failed(failure)
-                await anyio.sleep(backoff.next_s())
+                await anyio.sleep(backoff.next_wait())
         finally:
             self._running = False
 

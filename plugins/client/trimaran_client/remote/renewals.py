@@ -20,7 +20,7 @@ from trimaran_client.remote.balancer import Subchannel
 from trimaran_client.remote.caller import RemoteCaller
 from trimaran_client.remote.channel import Channel, ChannelStream, Metadata
 from trimaran_client.remote.failures import ConnectionLost
-from trimaran_client.remote.retrying import STALE_TOKEN, Backoff
+from trimaran_client.remote.retrying import STALE_TOKEN, retry_backoff
 from trimaran_client.renewals import Renewal, Renewals
 
 _REVOKE = "/etcdserverpb.Lease/LeaseRevoke"
@@ -80,7 +80,7 @@ class RemoteRenewals(Renewals):
     def __init__(self, caller: RemoteCaller) -> None:
         super().__init__(caller.tasks)
         self._caller = caller
-        self._backoff = Backoff(caller.random)
+        self._backoff = retry_backoff(caller.random)
         self._streams: list[_RenewalStream] = []
         self._main: _RenewalStream | None = None
         self._second: _RenewalStream | None = None
@@ -138,7 +138,7 @@ class RemoteRenewals(Renewals):
                     await self._caller.renew_token("")
                 await self._use_endpoint(own, is_second)
             except ApiError:
-                self.resend(own.newest, self._backoff.next_s())
+                self.resend(own.newest, self._backoff.next_wait())
         self._close(own)
 
     async def _use_endpoint(self, own: _RenewalStream, is_second: bool) -> None:

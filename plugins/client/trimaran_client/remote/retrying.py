@@ -13,11 +13,11 @@ client.go (isHaltErr: which errors end a watch).
 from __future__ import annotations
 
 from enum import Enum
-from typing import Protocol
 
 from trimaran.api import errors
 from trimaran.api.errors import ApiError, StatusCode
 from trimaran.api.services import SPECS
+from trimaran.backoff import Backoff, Random
 from trimaran_client.remote.failures import ConnectionLost, NotSent
 
 #: RPCs that change nothing, or that have the same effect if repeated.
@@ -103,25 +103,6 @@ def member_at_fault(error: ApiError) -> bool:
     return isinstance(error, _MEMBER_AT_FAULT)
 
 
-class Random(Protocol):
-    def random(self) -> float: ...
-
-
-class Backoff:
-    """Exponential backoff from `first_s` to `longest_s`, with jitter of up to half, so that clients spread out."""
-
-    __slots__ = ("_first_s", "_longest_s", "_next_s", "_random")
-
-    def __init__(self, random: Random, first_s: float = 0.025, longest_s: float = 0.4) -> None:
-        self._random = random
-        self._first_s = first_s
-        self._longest_s = longest_s
-        self._next_s = first_s
-
-    def next_s(self) -> float:
-        wait_s = self._next_s
-        self._next_s = min(2 * wait_s, self._longest_s)
-        return wait_s * (1 - self._random.random() / 2)
-
-    def reset(self) -> None:
-        self._next_s = self._first_s
+def retry_backoff(random: Random) -> Backoff:
+    """The waits between the attempts of a call or a stream, in seconds."""
+    return Backoff(0.025, 0.4, random)

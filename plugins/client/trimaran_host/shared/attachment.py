@@ -17,6 +17,7 @@ from typing import Final
 
 import anyio
 
+from trimaran.backoff import Backoff
 from trimaran.disk.datadir import is_open_here
 from trimaran.failures import StartupError
 from trimaran.hooks.storage import StorageError
@@ -24,7 +25,6 @@ from trimaran_client.file_locks import is_locked
 from trimaran_client.log_relay import LOG
 from trimaran_client.remote.endpoint import ServerEndpoint, parse_endpoint
 from trimaran_client.remote.failures import DialFailed
-from trimaran_client.remote.retrying import Backoff
 from trimaran_client.remote.visits import Visits
 from trimaran_client.system import SYSTEM
 from trimaran_client.tasks import Tasks
@@ -53,7 +53,7 @@ class Attachment(Participant):
         super().__init__(RunDirectory(plan.data_dir), plan.terms)
         self.plan, self.notices = plan, NoticeReader(self.run)
         self._visits, self._restarts = Visits(), Restarts()
-        self._backoff, self._successor_at = Backoff(SYSTEM.random, *_SUCCESSOR_RETRY_S), -inf
+        self._backoff, self._successor_at = Backoff(*_SUCCESSOR_RETRY_S, SYSTEM.random), -inf
         #: Whether a host has served it, and the content of `host.lock` when it last looked.
         self._was_served, self._failure = False, ""
         #: The terms that it has accepted, the data directory once it has joined, and whether that has had data.
@@ -150,7 +150,7 @@ class Attachment(Participant):
                     await self._replace_host()
             except (OSError, StartupError) as error:
                 LOG.error("the pending change to %s cannot take effect: %s", self.run.data_dir, error)
-                await anyio.sleep(self._backoff.next_s())
+                await anyio.sleep(self._backoff.next_wait())
 
     async def leave(self, timeout_s: float | None = None) -> None:
         self._visits.close()
@@ -183,7 +183,7 @@ class Attachment(Participant):
             LOG.error("the pending change to %s cannot take effect: %s", self.run.data_dir, error)
         finally:  # pause only now, because a pausing program dials the old host, which may lack its protections
             if not (self.facts.store is StoreState.SERVED and self.facts.terms == self.terms):
-                self._successor_at = SYSTEM.monotonic() + self._backoff.next_s()
+                self._successor_at = SYSTEM.monotonic() + self._backoff.next_wait()
 
     def _failed(self, error: str) -> None:
         if self._restarts.failed(error, SYSTEM.monotonic()):

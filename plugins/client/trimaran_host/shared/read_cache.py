@@ -21,11 +21,11 @@ from typing import Final
 
 import anyio
 
+from trimaran.backoff import Backoff
 from trimaran.disk.forks import release_in_children
 from trimaran_client.backend import CALL_METADATA
 from trimaran_client.log_relay import LOG
 from trimaran_client.remote.caller import RemoteCaller
-from trimaran_client.remote.retrying import Backoff
 from trimaran_client.system import SYSTEM, SharedSocket
 from trimaran_client.values import KeyValue
 from trimaran_host.shared.counters import FORMAT, SIZE_BYTES, SOCKET, slot_of
@@ -93,13 +93,13 @@ def _size_bytes(key: bytes, kv: KeyValue | None) -> int:
 
 async def cache_reads(caller: RemoteCaller, run: RunDirectory, file: ClientFile) -> None:
     """Give the client a cache whenever its host offers counters. Until cancelled."""
-    backoff = Backoff(SYSTEM.random, *_RETRY_S)
+    backoff = Backoff(*_RETRY_S, SYSTEM.random)
     while True:
-        await anyio.sleep(backoff.next_s())
+        await anyio.sleep(backoff.next_wait())
         try:
             # The client's file shows that the directory still has the same store.
             if (cache := await _request(caller, run)) and file.is_in_place():
-                caller.cache, backoff = cache, Backoff(SYSTEM.random, *_RETRY_S)
+                caller.cache, backoff = cache, Backoff(*_RETRY_S, SYSTEM.random)
                 await anyio.wait_readable(cache.lifeline.fileno())
         except (FileNotFoundError, ConnectionError):  # the host is starting, or offers none
             pass

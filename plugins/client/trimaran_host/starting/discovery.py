@@ -15,6 +15,7 @@ from urllib.parse import urlsplit
 
 import trio
 
+from trimaran.backoff import Backoff
 from trimaran.hooks.log import Logger
 from trimaran.node import ConfigError, NodeConfig, initial_member_id, read_identity
 
@@ -69,15 +70,15 @@ class Discovery(NamedTuple):
     async def _register(self, config: NodeConfig, log: Logger) -> Sequence[str]:
         from trimaran.api.errors import ApiError
 
-        wait_s = _RETRY_S
+        backoff = Backoff(_RETRY_S, _RETRY_S_MAX)
         async with self._client() as client:
             while True:
                 try:
                     return await register(client, config, self.flags["token"])
                 except ApiError as error:
+                    wait_s = backoff.next_wait()
                     log.warning("discovery_failed", error=error.text, again_in_s=wait_s)
                 await trio.sleep(wait_s)
-                wait_s = min(2 * wait_s, _RETRY_S_MAX)
 
     def _client(self) -> connect:
         from trimaran_client.remote.connecting import connect

@@ -17,9 +17,9 @@ from trimaran.clock import monotonic
 from trimaran.hooks.order import Position, TrimmedError, View
 from trimaran.metrics.histogram import Histogram
 from trimaran.metrics.member import DISK_S
-from trimaran_parts.shared_log.backoff import Backoff
 from trimaran_parts.shared_log.batch import encode_batch
 from trimaran_parts.shared_log.calls import Calls
+from trimaran_parts.shared_log.retry_timer import RetryTimer
 
 #: Limits of a batch. A single larger payload is still added, alone.
 ENTRIES_MAX: Final = 10_000
@@ -75,7 +75,7 @@ class Appender:
         calls: Calls,
         random: MarkRandomness,
         patience_ticks: int,
-        backoff: Backoff,
+        backoff: RetryTimer,
         gather_threshold: int,
         owner: AppenderOwner,
     ) -> None:

@@ -50,10 +50,10 @@ from trimaran.order import (
 from trimaran.runtime.base.jobs import Jobs
 from trimaran.runtime.storage.wrappers import NO_WRAPPERS, Wrappers
 from trimaran_parts.shared_log.appender import GATHER_THRESHOLD, Appender, MarkRandomness
-from trimaran_parts.shared_log.backoff import Backoff
 from trimaran_parts.shared_log.batch import decode_batch
 from trimaran_parts.shared_log.calls import Calls, Poller
 from trimaran_parts.shared_log.progress import EARLIER_BATCHES_MAX, Progress, differs
+from trimaran_parts.shared_log.retry_timer import RetryTimer
 from trimaran_parts.shared_log.snapshot import LoadedSnapshot, load_snapshot, save_snapshot
 
 #: The log is read at least this often, in seconds: its notifications may be lost.
@@ -182,7 +182,9 @@ class SharedOrder:
         self._election_ticks = config.election_ticks + self._read_ticks
         patience_ticks = round(config.request_timeout_s / config.heartbeat_s)
         self._calls = Calls(log, jobs.append, jobs.read, poller)
-        self.appender = Appender(self._calls, random, patience_ticks, Backoff(self._read_ticks), gather_threshold, self)
+        self.appender = Appender(
+            self._calls, random, patience_ticks, RetryTimer(self._read_ticks), gather_threshold, self
+        )
         #: The last entry received.
         self.end = self._applied = start.position
         #: Called whenever entries have been applied.
@@ -198,21 +200,21 @@ class SharedOrder:
         self._entries: list[Entry] = []
         # Reading.
         self._reading = self._read_again = False
-        self._read_backoff = Backoff(self._read_ticks)
+        self._read_backoff = RetryTimer(self._read_ticks)
         #: Others have added something, and the append in progress may return it.
         self._log_changed = False
         self._contexts: list[bytes] = []
         self._reads: list[ReadState] = []
         self._ticks = self._read_at = self._reached_at = 0
         self._attending = self._waiting = self.ended = False
-        self._wait_backoff = Backoff(self._read_ticks)
+        self._wait_backoff = RetryTimer(self._read_ticks)
         # Ready.
         self._number = 0
         self._given_soft = SoftState(0, Role.FOLLOWER)
         self._given_term = 0
         # Snapshots.
         self._loading = self._load_again = False
-        self._load_backoff = Backoff(self._read_ticks)
+        self._load_backoff = RetryTimer(self._read_ticks)
         self._loaded: LoadedSnapshot | None = None
         # The number of the first Ready that offered `_loaded`, whether the next one offers it, and who must close it.
         self._installing = 0

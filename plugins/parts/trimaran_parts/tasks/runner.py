@@ -13,6 +13,7 @@ from typing import Final
 import trio
 
 from trimaran.api.call import ConnectionAddress
+from trimaran.backoff import Backoff
 from trimaran.hooks.tasks import RunsOn, Task
 from trimaran.runtime.node import Node
 from trimaran_client.client import Client
@@ -125,7 +126,8 @@ class Runner:
 
     async def _keep_running(self) -> None:
         """Run the task, and restart it after failures, until it returns or is dismissed."""
-        log, delay_s = self._node.log, FIRST_DELAY_S
+        log = self._node.log
+        backoff = Backoff(FIRST_DELAY_S, LONGEST_DELAY_S)
         while not self._is_dismissed:
             began = trio.current_time()
             log.info("task_started", task=self.name)
@@ -137,11 +139,11 @@ class Runner:
                 self.reports.failed(error)
                 return
             if trio.current_time() - began >= STEADY_S:
-                delay_s = FIRST_DELAY_S
+                backoff.reset()
+            delay_s = backoff.next_wait()
             self.reports.failed(error, restart_in_s=delay_s)
             with self._until_dismissed():
                 await trio.sleep(delay_s)
-            delay_s = min(2 * delay_s, LONGEST_DELAY_S)
 
     async def _run_once(self, task: Task, limit_s: float = math.inf) -> BaseException | None:
         run = _Run(CallerCalls(self._node, self._node.pipeline, self._caller))

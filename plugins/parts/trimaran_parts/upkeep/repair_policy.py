@@ -17,6 +17,7 @@ from typing import Final
 
 import trio
 
+from trimaran.backoff import Backoff
 from trimaran.disk.fsync import fsync_dir, replace_file
 from trimaran.disk.space import RESERVE_BYTES, NoSpaceError, check_space
 from trimaran.hooks.storage import LogContents, StorageError
@@ -183,8 +184,12 @@ class Repairs:
 
     async def _fetch(self, repair: Repair, is_suspected: bool) -> FetchedState | None:
         """Asks the other members in turn, until one of them delivers. None if its own state proves intact first."""
-        pause_s, silence_s, disk_failures, tried_bytes = _PAUSE_S, _SILENCE_S, 0, 0
-        recheck_at, recheck_s = trio.current_time(), _RECHECK_S
+        pauses = Backoff(_PAUSE_S, _PAUSE_MAX_S)
+        rechecks = Backoff(_RECHECK_S, _RECHECK_MAX_S)
+        silences = Backoff(_SILENCE_S, _SILENCE_MAX_S)
+        silence_s = silences.next_wait()
+        recheck_at = trio.current_time()
+        disk_failures = tried_bytes = 0
         while True:
             sources, is_slow = await repair.sources(), False
             if not sources:
@@ -216,10 +221,10 @@ class Repairs:
             if is_suspected and trio.current_time() >= recheck_at:  # the others may be waiting for the same reason
                 if await self._recheck(repair):
                     return None
-                recheck_at, recheck_s = trio.current_time() + recheck_s, min(2 * recheck_s, _RECHECK_MAX_S)
-            await trio.sleep(pause_s)
-            pause_s = min(2 * pause_s, _PAUSE_MAX_S)
-            silence_s = min(2 * silence_s, _SILENCE_MAX_S) if is_slow else silence_s
+                recheck_at = trio.current_time() + rechecks.next_wait()
+            await trio.sleep(pauses.next_wait())
+            if is_slow:
+                silence_s = silences.next_wait()
 
     async def _wait_for_space(self, seconds: float, tried_bytes: int) -> int:
         """Wait for `seconds`, or for clearly more free space than any attempt had. Returns the new `tried_bytes`.
