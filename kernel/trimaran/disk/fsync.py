@@ -10,7 +10,10 @@ from __future__ import annotations
 import errno
 import os
 import stat
+from contextlib import closing, suppress
+from functools import partial
 from pathlib import Path
+from typing import BinaryIO
 
 from trimaran.platforms import IS_WINDOWS, fcntl
 
@@ -44,6 +47,35 @@ def fsync_data(fd: int) -> None:
         fsync_file(fd)
 
 
+class PartFile:
+    """A new file at `path`, with mode 0600, that replaces `target` atomically and durably in `keep`.
+
+    Both must be in the same directory. Write to `file`, and always call `close`.
+    """
+
+    def __init__(self, path: Path, target: Path) -> None:
+        self.path = path
+        self._target = target
+        self.file: BinaryIO = open(path, "xb", opener=partial(os.open, mode=0o600))  # noqa: SIM115
+
+    def keep(self, *, is_new: bool = False) -> None:
+        """If the target `is_new`, an existing one raises FileExistsError."""
+        self.file.flush()
+        fsync_file(self.file.fileno())
+        self.file.close()  # Windows cannot rename an open file
+        if is_new:
+            _rename_new(self.path, self._target)
+        else:
+            os.replace(self.path, self._target)
+        fsync_dir(self._target.parent)
+
+    def close(self) -> None:
+        """Delete the file, unless it was kept."""
+        with suppress(OSError):  # it flushes data that is being discarded, perhaps to a full disk
+            self.file.close()
+        self.path.unlink(missing_ok=True)
+
+
 def replace_file(
     path: Path, data: bytes, *, like: Path | None = None, is_new: bool = False, suffix: str = ".new"
 ) -> None:
@@ -53,18 +85,13 @@ def replace_file(
     """
     fresh = path.with_name(path.name + suffix)
     fresh.unlink(missing_ok=True)
-    try:
-        with os.fdopen(os.open(fresh, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
-            if model := like and like.stat():
-                os.fchown(file.fileno(), model.st_uid, model.st_gid)
-                os.fchmod(file.fileno(), stat.S_IMODE(model.st_mode))
-            file.write(data)
-            file.flush()
-            fsync_file(file.fileno())
-        (_rename_new if is_new else os.rename)(fresh, path)
-    finally:
-        fresh.unlink(missing_ok=True)
-    fsync_dir(path.parent)
+    with closing(PartFile(fresh, path)) as part:
+        if like is not None:
+            model = like.stat()
+            os.fchown(part.file.fileno(), model.st_uid, model.st_gid)
+            os.fchmod(part.file.fileno(), stat.S_IMODE(model.st_mode))
+        part.file.write(data)
+        part.keep(is_new=is_new)
 
 
 def _rename_new(fresh: Path, path: Path) -> None:
@@ -72,7 +99,9 @@ def _rename_new(fresh: Path, path: Path) -> None:
         os.link(fresh, path)
     except OSError:  # it exists, or the file system has no hard links
         path.touch(0o600, exist_ok=False)
-        os.rename(fresh, path)
+        os.replace(fresh, path)
+    else:
+        fresh.unlink()
 
 
 def fsync_dir(path: Path) -> None:

@@ -15,10 +15,9 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from itertools import islice
 from pathlib import Path
-from tempfile import mkstemp
 from typing import Final
 
-from trimaran.disk.fsync import fsync_data, fsync_dir, fsync_file
+from trimaran.disk.fsync import PartFile, fsync_data, fsync_dir
 from trimaran.disk.listing import is_system_file
 from trimaran.disk.paced import SYNC_BYTES
 from trimaran.disk.space import RESERVE_BYTES
@@ -154,8 +153,8 @@ class _Upload:
     def __init__(self, target: Path) -> None:
         self._target = target
         with _reported(f"write {target}"):
-            descriptor, self._part = mkstemp(prefix=_PART_PREFIX, dir=target.parent)
-        self._file = os.fdopen(descriptor, "wb")
+            self._part = PartFile(target.with_name(_PART_PREFIX + os.urandom(8).hex()), target)
+        self._file = self._part.file
         self._unsynced_bytes = 0
 
     def write(self, data: bytes) -> None:
@@ -170,18 +169,12 @@ class _Upload:
 
     def commit(self) -> None:
         with _reported(f"write {self._target}"):
-            self._file.flush()
-            _share(Path(self._part), 0o660)
-            fsync_file(self._file.fileno())
-            self._file.close()
-            os.replace(self._part, self._target)
-            fsync_dir(self._target.parent)
+            _share(self._part.path, 0o660)
+            self._part.keep()
 
     def close(self) -> None:
-        with suppress(OSError):  # flushing data that is being discarded
-            self._file.close()
-        with _reported(f"delete {self._part}"):
-            Path(self._part).unlink(missing_ok=True)
+        with _reported(f"delete {self._part.path}"):
+            self._part.close()
 
 
 @contextmanager

@@ -117,6 +117,7 @@ def interruptions(prod, command, *words):
         copy, count = shutil.copytree(prod, prod.with_name(f"copy{last}")), itertools.count()
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(os, "rename", rename)
+            patch.setattr(os, "replace", rename)
             if "injected" not in CliRunner().invoke(main, ["cluster", command, str(copy), *words]).output:
                 assert last > 3
                 return

@@ -10,18 +10,16 @@ from __future__ import annotations
 import os
 import threading
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 from dataclasses import dataclass
 from hashlib import sha256
 from math import inf
 from pathlib import Path
-from tempfile import mkstemp
-from typing import BinaryIO, Protocol, TypeVar
+from typing import Protocol, TypeVar
 
 import anyio.to_thread
 
 from trimaran.api.snapshot import ALIGNMENT_BYTES, HASH_BYTES
-from trimaran.disk.fsync import fsync_dir, fsync_file
+from trimaran.disk.fsync import PartFile
 from trimaran_client.client import Client
 from trimaran_client.kinds import async_only
 from trimaran_support.locations import expand_home
@@ -182,27 +180,11 @@ class _Checksum:
         return self._last.hex()
 
 
-class PartFile:
-    """A private file next to `target`, which it replaces in `keep`. Blocks, and raises OSError."""
-
-    def __init__(self, target: Path) -> None:
-        self._target = target
-        # 50 characters are at most 200 of the 255 bytes that a name may have.
-        descriptor, self._name = mkstemp(".part", f"{target.name[:50]}.", target.parent)
-        self.file: BinaryIO = os.fdopen(descriptor, "wb")
-
-    def keep(self) -> None:
-        self.file.flush()
-        fsync_file(self.file.fileno())
-        self.file.close()
-        os.replace(self._name, self._target)
-        fsync_dir(self._target.parent)
-
-    def close(self) -> None:
-        """Delete it, unless it was kept."""
-        with suppress(OSError):  # for example a full disk, which the caller already knows
-            self.file.close()
-        Path(self._name).unlink(missing_ok=True)
+def part_file_for(target: Path) -> PartFile:
+    """It has a random name, because the directory is the user's. Blocks, and raises OSError."""
+    # 50 characters are at most 200 of the 255 bytes that a name may have.
+    name = f"{target.name[:50]}.{os.urandom(8).hex()}.part"
+    return PartFile(target.parent / name, target)
 
 
 class _Part:
@@ -223,7 +205,7 @@ class _Part:
         with self._lock:
             if not self._discarded:
                 self.target = self.target.absolute()
-                self._part = PartFile(self.target)
+                self._part = part_file_for(self.target)
 
     def write(self, data: bytes) -> None:
         with self._lock:

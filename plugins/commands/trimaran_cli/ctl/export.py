@@ -24,7 +24,7 @@ from trimaran_cli.ctl.progress import counting
 from trimaran_cli.ctl.ranges import key_bytes
 from trimaran_cli.interrupts import unwinding_on_signals
 from trimaran_client.client import Client
-from trimaran_client.recipes.snapshot import PartFile
+from trimaran_client.recipes.snapshot import part_file_for
 from trimaran_client.scanning import Pages
 from trimaran_support.locations import expand_home
 
@@ -104,6 +104,6 @@ def _output(name: str) -> Iterator[IO[bytes]]:
         with path.open("ab") as file:  # a rename would replace a device, a named pipe, or the file behind /dev/stdout
             yield file
     else:
-        with closing(PartFile(Path(os.path.realpath(path)))) as part:
+        with closing(part_file_for(Path(os.path.realpath(path)))) as part:
             yield part.file
             part.keep()

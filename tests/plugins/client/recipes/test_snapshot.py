@@ -21,6 +21,7 @@ from tests.plugins.client.ends import SOON_S, End
 from tests.system.durability.etcd_files import etcdctl_status
 from trimaran.api import errors
 from trimaran.api import messages as pb
+from trimaran.disk import fsync
 from trimaran_client import Client, open_node
 from trimaran_client.backend import CallOptions, ResponseStream
 from trimaran_client.recipes import (
@@ -276,7 +277,7 @@ async def test_missing_directory_is_an_error_before_any_request(tmp_path: Path) 
 async def test_file_is_synced_and_renamed_in_a_durable_order(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Write the content, then the name, then the directory: after a crash the old or the complete new file is there."""
     done: list[str] = []
-    for module, name in ((os, "fsync"), (os, "replace"), (recipe, "fsync_dir")):
+    for module, name in ((os, "fsync"), (os, "replace"), (fsync, "fsync_dir")):
         original = getattr(module, name)
 
         def noting(*arguments: Any, name: str = name, original: Any = original) -> Any:
