@@ -204,7 +204,7 @@ class LeaderState:
 
     def _append_rejected(self, progress: Progress, message: Message) -> None:
         expected = progress.probe_context()
-        if expected and message.context and message.context != expected:
+        if expected and message.context != expected:
             return  # the refusal may predate the last snapshot; if that was lost, the next probe is refused too
         is_current = progress.state is not ProgressState.SNAPSHOT and message.index == progress.next - 1
         if message.needs_snapshot and progress.match == 0 and is_current:

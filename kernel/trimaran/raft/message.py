@@ -20,7 +20,7 @@ MESSAGE_VERSION: Final = 1
 NUMBER_MAX: Final = (1 << 63) - 1
 
 #: A probe's context is the number of snapshots sent to its receiver, in decimal, and a refusal returns it. For an append
-#: without a context, it returns this, so that the leader can tell it from the empty context of releases before 0.6.
+#: without a context, it returns this, because a leader of release 0.8 takes an empty one for the current probe's.
 NO_SNAPSHOTS: Final = b"0"
 
 

@@ -36,10 +36,10 @@ from trimaran_host.ports import record_ports
 from trimaran_host.process import tune_process
 from trimaran_host.rollback import finish_downgrade, wait_for_rollback
 from trimaran_host.shared.decision import Role, Step
-from trimaran_host.shared.earlier_releases import PROTOCOL, series
 from trimaran_host.shared.launch import HOSTED
 from trimaran_host.shared.notices import NoticeLog
 from trimaran_host.shared.participant import Participant
+from trimaran_host.shared.releases import PROTOCOL, series
 from trimaran_host.shared.run_directory import RunDirectory, write_failure
 from trimaran_host.shared.terms import StoreConflictError, Terms
 from trimaran_host.sharing import IDLE_POLL_S, POLL_S, RETRY_S, sharing, wait_for_lock
@@ -79,7 +79,7 @@ def main(
     logging.basicConfig(format="%(asctime)s [%(process)d] %(levelname)s %(message)s")
     _LOG.setLevel(logging.DEBUG)  # `log_level` filters
     role = Role.HOST_FOR_COMMANDS if is_for_guests else Role.SUCCESSOR if pending else Role.HOST
-    host, code = _Host(run, lock, role, Terms(**pending) if pending else Terms(version, {})), 0
+    host, code = _Host(run, lock, role, Terms(**pending) if pending else Terms(trimaran.__version__, {})), 0
     try:
         threading.Thread(target=host.watch, name="trimaran-clients", daemon=True).start()
         resolved = guest_settings(run) if is_for_guests else _resolved(run.data_dir, version, settings)

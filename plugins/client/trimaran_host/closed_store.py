@@ -13,11 +13,10 @@ from trimaran.disk.datadir import read_format
 from trimaran.hooks.loader import ADMISSION, OBSERVER, installed
 from trimaran.node import ConfigError
 from trimaran.runtime.storage.repair_files import read_peers
-from trimaran_host.shared.earlier_releases import outdates_record, parsed
 from trimaran_host.shared.run_directory import RunDirectory
 from trimaran_settings.keywords import Resolved, resolve
 from trimaran_settings.protections import named, table_of
-from trimaran_settings.record import FILE, Record, make_record, read_record, without
+from trimaran_settings.record import FILE, Record, read_record, without
 
 _REQUIRED: Final = ("storage", "log_storage", "wrappers", "authorization")
 _ADVICE: Final = "run the command while the store's program has it open with open_store"
@@ -33,7 +32,7 @@ def guest_settings(run: RunDirectory) -> Resolved:
         raise ConfigError(
             f"{run.data_dir} belongs to a member of a cluster: start it, or use another member's endpoint"
         )
-    record = _newest_record(run)
+    record = _record(run)
     lacking = [name for name in record.incomplete if name in _REQUIRED]
     if "wrappers" in stored and "wrappers" not in record.settings:
         lacking.append("wrappers")
@@ -73,13 +72,11 @@ def closed_store(request: Request) -> str | None:
     return None
 
 
-def _newest_record(run: RunDirectory) -> Record:
-    terms = run.read_terms()
-    is_outdated = terms is not None and outdates_record(terms.version, run.terms, run.data_dir / FILE)
-    if not is_outdated and (record := read_record(run.data_dir)):
+def _record(run: RunDirectory) -> Record:
+    """The store's record, or a substitute that allows no writes. Raises ConfigError if even reads could skip a check."""
+    if record := read_record(run.data_dir):
         return record
-    given, options = parsed(terms.settings if terms else {})
-    record = make_record(given, options, has_network=any(name.startswith("listen_") for name in given))
-    if terms is None:  # nothing is known about the program's checks
-        record.incomplete.append("admission")
-    return record._replace(settings=record.settings | {"auto_compaction_retention": "0"}, protections=_checks(record))
+    if run.terms.exists():  # a program has run with settings that it did not record, such as an audit log
+        raise ConfigError(f"{run.data_dir} has no {FILE}, which commands need: start the store's program once")
+    # Nothing is known about the program's checks.
+    return Record({"auto_compaction_retention": "0"}, ["admission"], has_network=False, protections=[])

@@ -10,9 +10,7 @@ from typing import Final
 from trimaran.hooks.frontend import FrontendError
 from trimaran.node import NodeConfig
 from trimaran_etcd.listeners import open_listeners
-from trimaran_host.shared import earlier_releases as earlier
 from trimaran_host.shared.run_directory import RunDirectory
-from trimaran_host.shared.terms import Terms
 
 _FILE: Final = "ports"
 
@@ -23,17 +21,13 @@ def record_ports(run: RunDirectory, config: NodeConfig) -> None:
         (run.path / _FILE).write_text(json.dumps(ports))
 
 
-def check_new_ports(run: RunDirectory, config: NodeConfig, running: Terms) -> None:
+def check_new_ports(run: RunDirectory, config: NodeConfig) -> None:
     """Check that the ports which the running host does not hold can be bound. Raises FrontendError."""
     try:
-        held = None if earlier.is_0_5(running.version) else list(json.loads((run.path / _FILE).read_text()))
+        held = list(json.loads((run.path / _FILE).read_text()))
     except (OSError, ValueError, TypeError):
-        held = None
-    if held is not None:
-        urls = [url for url in (*_frontend_urls(config), *config.listen_peer_urls) if _port(url) not in held]
-    else:
-        held = earlier.listening_ports(running.settings)
-        urls = [url for url in _frontend_urls(config) if held is not None and _port(url) not in held]
+        return  # a port that is taken may be the running host's own
+    urls = [url for url in (*_frontend_urls(config), *config.listen_peer_urls) if _port(url) not in held]
     for url in sorted({url.replace("s://", "://", 1) for url in urls if url.startswith(("http", "unix"))}):
         try:
             for listener in open_listeners([url]):

@@ -17,8 +17,8 @@ from trimaran.failures import StartupError, failures_of
 from trimaran.node import Node
 from trimaran_client.file_locks import LockFile
 from trimaran_host.shared.decision import Role
-from trimaran_host.shared.earlier_releases import omits_backup_mark
 from trimaran_host.shared.participant import Participant
+from trimaran_host.shared.releases import series
 from trimaran_host.shared.run_directory import RunDirectory
 from trimaran_host.shared.settings import comparable
 from trimaran_host.shared.terms import Terms
@@ -30,10 +30,10 @@ _REMOVAL_S: Final = 1.0
 
 
 def mark_earlier_backup(data_dir: Path) -> None:
-    """Add the backup mark that an older server omitted, before the start reports the store as unrelated to it."""
+    """Add the backup mark that a server before 0.7 omitted, before the start reports the store as unrelated to it."""
     with suppress(OSError, StartupError):
         left = RunDirectory(data_dir).read_terms() if is_unrelated_to_backup(data_dir) else None
-        if left and left.is_server and omits_backup_mark(left.version, left.settings):
+        if left and left.is_server and series(left.version) < [0, 7] and "tasks.backup.url" in left.settings:
             replace_file(data_dir / HAD_BACKUP, b"")
 
 

@@ -55,7 +55,7 @@ async def _check(run: RunDirectory, running: Terms, own: Terms, resolved: Resolv
         await backup.check()
     if os.path.isabs(audit := config.plugin_options.get("observer.audit", {}).get("file", "")):
         os.close(os.open(audit, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_NONBLOCK, 0o600))
-    check_new_ports(run, config, running)
+    check_new_ports(run, config)
     # Only an open observer says whether it is required. It is opened beside the old host only if the answer matters.
     waived = run.observe().waived
     known = [AUDIT_LOG, *running.protections()]

@@ -128,7 +128,6 @@ def write_record(config: NodeConfig, protecting: list[str], lacking: list[str]) 
     path, content = _path(config.data_dir), _encoded(record.with_protections([*protecting, *lacking])._asdict())
     with suppress(OSError):  # a missing or unreadable file is replaced
         if path.read_bytes() == content:
-            os.utime(path)  # a command compares this time with that of the terms of release 0.5
             return
     if path.parent.is_dir():
         replace_file(path, content)
@@ -207,7 +206,7 @@ def _read(data_dir: Path, *, may_be_outdated: bool) -> Record | None:
         record = Record(dict(found["settings"]), list(found["incomplete"]), bool(found["has_network"]), [])
         _check_harmless(record.settings)
         names = list(map(str, found["protections"])) if "protections" in found else _implied_protections(record)
-        # Deleting the mark is how release 0.6 forgets a backup.
+        # Release 0.6 forgot a backup by deleting its mark, and left the record as it was.
         has_mark = (data_dir / HAD_BACKUP).exists() or not is_used(data_dir)
         return record._replace(protections=[name for name in names if has_mark or name not in (BACKUP, BACKUP_KEY)])
     except (FileNotFoundError, NotADirectoryError):

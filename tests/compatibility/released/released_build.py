@@ -26,6 +26,7 @@ RELEASES = [
 ]
 #: The only release whose code a test may run. The data of all others is recorded (recorded.py).
 PREVIOUS = RELEASES[-1]
+PREVIOUS_VERSION = "0.8.0"
 
 
 def released_build(target: Path, release: str = PREVIOUS) -> Path:
@@ -42,6 +43,11 @@ def released_build(target: Path, release: str = PREVIOUS) -> Path:
 
 def package_path(checkout: Path) -> str:
     return os.pathsep.join(str(checkout / part) for part in import_dirs(checkout))
+
+
+def previous_release(folder: Path) -> list[str]:
+    """The prefix that makes a command import the previous release, which is written to a new directory in `folder`."""
+    return ["env", f"PYTHONPATH={package_path(released_build(folder / 'previous'))}"]
 
 
 def _write_metadata(target):

@@ -1,6 +1,7 @@
 """Data that a release stored opens intact: its data directories, snapshot files and backup archives."""
 
 import json
+import re
 import shutil
 import time
 
@@ -131,6 +132,20 @@ def test_closed_store_opens_intact_and_counts_the_time_since_its_close(folder, e
     history = "print(*[store.get('kept', revision=each).value.decode() for each in (2, 3)], *store.auth.user_list())"
     assert read(f"{keys}\n{history}", days=1) == ["k/expiring-week", "k/leased-week", "old", "new", "alice"]
     assert read(keys, days=8) == []
+
+
+@for_each_release(closed_store.SAMPLE)
+def test_command_never_opens_a_closed_store_without_its_audit_log(release, folder):
+    data = folder / "data"
+    if release == "2e27791":  # 0.5 recorded no settings for commands
+        refused = cli("--endpoints", data, "get", "kept", exit_code=1)
+        assert "start the store's program once" in refused.output
+        trimaran.open_store_blocking(data, audit_log=str(folder / "audit.log")).close()
+    else:  # the record names the file where it was then
+        record = data / "trimaran.settings"
+        record.write_text(re.sub(r'"[^"]*/audit\.log"', f'"{folder}/audit.log"', record.read_text()))
+    cli("--endpoints", data, "put", "by/command", "v")
+    assert "by/command" in (folder / "audit.log").read_text()
 
 
 @for_each_release(*samples.BACKED_UP)

@@ -1,4 +1,4 @@
-"""Workers of an earlier release and of this build share a lock and a queue."""
+"""Workers of the previous release and of this build share a lock and a queue."""
 
 import subprocess
 import sys
@@ -20,9 +20,8 @@ with trimaran.connect_blocking(sys.argv[1]) as client, client.session() as sessi
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("release", ["74990f9", "f73f774"])
-def test_workers_of_two_releases_run_each_job_once_and_take_turns(tmp_path, release):
-    earlier = {"PYTHONPATH": package_path(released_build(tmp_path / "release", release))}
+def test_workers_of_two_releases_run_each_job_once_and_take_turns(tmp_path):
+    earlier = {"PYTHONPATH": package_path(released_build(tmp_path / "release"))}
     with trimaran.open_node_blocking(storage="memory", listen_client_urls=f"unix://{tmp_path}/s") as node:
         queue, command = node.work_queue("jobs"), [sys.executable, "-c", WORKER, *node.client_urls]
         node.txn(success=[trimaran.Put("done"), *(queue.enqueue_op(bytes([number])) for number in range(100))])

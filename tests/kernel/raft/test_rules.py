@@ -157,16 +157,6 @@ def test_refusal_that_a_snapshot_has_overtaken_causes_no_second_transfer(is_new,
     assert cluster[3].applied == leader.last_index
 
 
-@pytest.mark.parametrize("is_new", [True, False])
-def test_lost_snapshot_is_repeated_for_an_earlier_release_that_returns_no_context(is_new):
-    cluster, _ = refused_append(is_new=is_new)
-    assert sent_after_heartbeat(cluster).kind is MessageKind.SNAPSHOT
-    cluster[1].report_snapshot(3, ok=True)
-    refusal = response(cluster, sent_after_heartbeat(cluster))
-    refusal.context = b""
-    assert response(cluster, refusal).kind is MessageKind.SNAPSHOT
-
-
 @pytest.mark.parametrize("probes", [1, 2], ids=["with a write", "during a write"])
 @pytest.mark.parametrize("is_new", [True, False])
 def test_refusal_that_waits_for_the_disk_is_not_sent_after_a_snapshot(probes, is_new):

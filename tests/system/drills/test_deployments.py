@@ -16,7 +16,7 @@ from urllib.request import urlopen
 import pytest
 
 import trimaran
-from tests.compatibility.released.released_build import package_path, released_build
+from tests.compatibility.released.released_build import PREVIOUS_VERSION, package_path, released_build
 from tests.plugins.client.host.shared.hosts import has_host, hosts, refusal, releases, replace_host, until
 from tests.plugins.commands.composed import read_until, shell, started
 from tests.servers import child_environment, free_ports
@@ -133,17 +133,14 @@ class Site:
 
 def test_application_keeps_serving_and_keeps_its_data_through_its_deployments(tmp_path):
     site, data = Site(tmp_path), tmp_path / "data"
-    older = package_path(released_build(tmp_path / "older", "2e27791")).split(os.pathsep)
+    older = package_path(released_build(tmp_path / "older")).split(os.pathsep)
     site.deploy(older)
     with site.serving(), site.under_load():
         site.reload(overlaps=True)
-        shell(tmp_path, "trimaran --endpoints ./data --command-timeout 60s downgrade enable 3.7.5")
         site.reload(older, overlaps=False)
-        with trimaran.connect_blocking(str(data)) as client:
-            until(lambda: not client.maintenance.status().downgrade_target)
         site.reload(overlaps=False)
         site.reload(overlaps=True, backup_url="backup", backup_restore=True)
-        assert releases(data) == ["0.5.0", trimaran.__version__] * 2 + [trimaran.__version__]
+        assert releases(data) == [PREVIOUS_VERSION, trimaran.__version__] * 2 + [trimaran.__version__]
         assert not site.lost
         replace_host(data)
         assert site.write()

@@ -12,7 +12,6 @@ import pytest
 from click.testing import CliRunner
 
 import trimaran
-from tests.compatibility.released.released_build import package_path, released_build
 from tests.plugins.commands.composed import cli, files, read_until, shell, started
 from tests.plugins.order.server import one_postgres
 from tests.servers import free_ports, require_tool
@@ -47,11 +46,6 @@ class Site:
 
     def id_of(self, name):
         return re.search(rf"(\w+), started, {name}", self.ctl("member", "list").stdout)[1]
-
-    def downgrade(self):
-        wait_for("the downgrade", lambda: self.ctl("downgrade", "enable", "3.7.5").exit_code == 0)
-        status = ("endpoint", "status", "--cluster", "-w", "json")
-        wait_for("its version", lambda: self.ctl(*status).stdout.count('"storageVersion":"3.7.5"') == 2)
 
     def stop(self, runner):
         runner.terminate()
@@ -169,20 +163,6 @@ def test_member_that_had_already_left_is_banned_until_it_is_added_again(site):
     assert site.names() == ["m1", "m2"]
 
 
-@pytest.mark.parametrize("site", ["tls"], indirect=True)
-def test_member_that_returns_to_an_older_cluster_is_reported_first(site):
-    site.downgrade()
-    assert "cannot ban m2" in site.cluster("remove-member", "m2")
-    site.runners[1].wait()
-    read_until(returned := site.start("m2"))
-    assert "already has a member m2" in site.cluster("add-member", "m2", "--host", "127.0.0.3", code=1)
-    found = site.findings()
-    assert next(iter(found)) == "m2 was removed, but is a member"
-    site.follow(found)
-    returned.wait()
-    assert (site.findings(), site.names()) == ({}, ["m1"])
-
-
 @pytest.mark.parametrize("site", ["postgresql"], indirect=True)
 def test_repeated_removal_fails_while_the_member_still_uses_the_database(site):
     site.cluster("remove-member", "m2")
@@ -250,7 +230,7 @@ def test_wrong_clock_hung_voter_and_allow_list_are_not_mistaken_for_a_revocation
 
 
 @pytest.mark.parametrize("site", ["tls"], indirect=True)
-def test_embedded_and_older_members_with_an_allow_list_that_has_root(site, tmp_path):
+def test_embedded_member_with_an_allow_list_that_has_root(site, tmp_path):
     site.stop(site.runners[1])
     site.configure("m2", 'client-cert-allowed-cn = "ada,root"')
     older = shutil.copytree(site.prod, tmp_path / "older")
@@ -261,13 +241,6 @@ def test_embedded_and_older_members_with_an_allow_list_that_has_root(site, tmp_p
         site.follow(found)
         assert site.findings() == {}
         assert "m2 rejects root's certificate" in cli("cluster", "add-user", older, "eve", code=1)
-        site.downgrade()
-    for file in (site.prod / "hosts/m2/member.toml", site.machines / "m2/member.toml"):  # as docs/upgrading.md says
-        file.write_text(file.read_text().replace("auto-compact-when-full = true", ""))
-    read_until(site.start("m2", PYTHONPATH=package_path(released_build(tmp_path / "release", "2e27791"))))
-    site.cluster("add-user", "ada")
-    assert {*site.findings(unchecked="the files of m2")} == lacking_policy("m1")
-    assert "cannot ban m1" in site.cluster("remove-member", "m1")
 
 
 @pytest.mark.parametrize("site", ["tls"], indirect=True)

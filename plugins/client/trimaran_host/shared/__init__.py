@@ -4,7 +4,7 @@ One process, the *host*, runs the node: a background process, or `trimaran serve
 docs/design.md#opening-a-shared-store follows a call through these modules, and docs/decisions.md#a-shared-store has the
 reasons for the design.
 
-earlier_releases.py  what differs in releases 0.5 and 0.6
+releases.py          which releases may run beside this one
 terms.py             a process's release and settings, and how they compare with the host's
 decision.py          the states of a store, and what each process does in them
 run_directory.py     the files through which the host and its clients find each other

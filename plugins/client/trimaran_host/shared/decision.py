@@ -20,7 +20,6 @@ from __future__ import annotations
 from enum import Enum, auto
 from typing import Final, NamedTuple
 
-from trimaran_host.shared.earlier_releases import NO_DIGEST
 from trimaran_host.shared.terms import Standing, Terms
 
 #: How long a client leaves an overdue start to those whose terms are in force, which may be paused.
@@ -96,12 +95,11 @@ class Facts(NamedTuple):
     @property
     def is_in_use(self) -> bool:
         """Whether a client depends on the terms in force."""
-        return self.terms is not None and not self.clients.isdisjoint({self.terms.digest, NO_DIGEST})
+        return self.terms is not None and self.terms.digest in self.clients
 
     def standing(self, own: Terms) -> Standing:
-        """Compare `own` with the terms in force. A client of release 0.5 cannot use a host with an addition."""
-        standing = own.standing(self.terms, self.waived) if self.terms else Standing.YIELDING
-        return Standing.PENDING if standing is Standing.ADDING and NO_DIGEST in self.clients else standing
+        """Compare `own` with the terms in force."""
+        return own.standing(self.terms, self.waived) if self.terms else Standing.YIELDING
 
     @property
     def store(self) -> StoreState:

@@ -17,6 +17,7 @@ from typing import Final, NamedTuple
 from trimaran_client.log_relay import LOG
 from trimaran_host.shared.decision import Facts, StoreState
 from trimaran_host.shared.plan import Plan
+from trimaran_host.shared.releases import is_too_old
 from trimaran_host.shared.terms import (
     LOG_SETTINGS,
     PLUGIN,
@@ -58,8 +59,8 @@ def differences(own: Terms, running: Terms, named: Collection[str] = (), waived:
     elif running.version != own.version:
         found.append(Difference("trimaran", running.version, own.version))
     sides = [{**defaults, **each.settings} for each in (running, own)]
-    # A host of this release has recorded its key, so a process that omits that cannot upload without it.
-    may_omit_key = running.version == own.version and not running.is_server and BACKUP_KEY not in own.protections()
+    # A background host has recorded its key, so a process that omits that cannot upload without it.
+    may_omit_key = not running.is_server and BACKUP_KEY not in own.protections()
     needs_same_key = BACKUP in running.protections(waived) and BACKUP in own.protections() and not may_omit_key
     for name in sorted(names):
         there, here = (side.get(name, "the default") for side in sides)
@@ -82,6 +83,11 @@ def _are_copies(*paths: str) -> bool:
 def conflict(plan: Plan, running: Terms, facts: Facts, *, is_opening: bool) -> StoreConflictError | None:
     """The error if the program must not use the store."""
     own, path, waived = plan.terms, plan.data_dir, facts.waived
+    if is_too_old(running.version):
+        return StoreConflictError(
+            f"{path} is open in trimaran {running.version}, which cannot run beside {own.version}: "
+            "first stop all processes that have the store open"
+        )
     if facts.store is not StoreState.SERVED and BACKUP_KEY not in running.protections():
         waived |= {(running.digest, BACKUP)}  # the host has yet to say whether it uploads without a key
     if unsafe := [str(each) for each in differences(own, running, plan.named, waived) if each.is_unsafe]:

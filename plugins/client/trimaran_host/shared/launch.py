@@ -31,9 +31,9 @@ from trimaran_client.in_progress import in_progress
 from trimaran_client.log_relay import LOG
 from trimaran_client.system import NO_SIGNAL
 from trimaran_host.shared.decision import Role, Step
-from trimaran_host.shared.earlier_releases import PROTOCOL
 from trimaran_host.shared.participant import Participant
 from trimaran_host.shared.plan import Plan
+from trimaran_host.shared.releases import PROTOCOL
 from trimaran_host.shared.run_directory import RunDirectory
 
 _BOOTSTRAP: Final = (

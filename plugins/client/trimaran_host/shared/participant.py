@@ -39,7 +39,7 @@ class Participant:
         self.file = ClientFile()
         #: After LAUNCH or SUCCEED, the caller takes this: the lock for the new host, or the file of the replaced one.
         self.lock: LockFile | None = None
-        #: Whether it hosts a cluster's member, and then `member.lock` while it has clients.
+        #: Whether it hosts a cluster's member, and then `member.lock`.
         self.is_member: Callable[[], bool] = lambda: False
         self.member_lock: LockFile | None = None
         #: What the last step was decided from.
@@ -130,15 +130,14 @@ class Participant:
             if role is Role.SERVER:
                 run.write_terms(self.terms)
         elif step is Step.WAIT and role is Role.PROGRAM and not self.me.has_entry:
-            # This ends a host for commands, and a member of 0.7 that is waiting for its next client.
+            # This ends a host for commands.
             self.lock = self.lock or run.try_lock(run.next_lock)
         elif step is Step.WAIT and role in (Role.PROGRAM, Role.COMMAND) and self.facts.has_host:
             run.request_socket()
         return step
 
     def _mark_member(self) -> None:
-        """Hold `member.lock` only while there are clients: a program of 0.7 would join a member that has none."""
-        if self.facts.clients and self.is_member():
+        if self.is_member():
             self.member_lock = self.member_lock or self.run.try_lock(self.run.member_lock)
         elif self.member_lock:
             self.member_lock.close()

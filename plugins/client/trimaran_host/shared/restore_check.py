@@ -23,7 +23,6 @@ from trimaran_backup.errors import ArchiveError
 from trimaran_backup.returning import Currency, currency_of
 from trimaran_backup.tenure import read_tenure
 from trimaran_client.log_relay import LOG
-from trimaran_host.shared import earlier_releases as earlier
 from trimaran_host.shared.decision import Facts
 from trimaran_host.shared.differences import not_restored
 from trimaran_host.shared.plan import Plan
@@ -37,7 +36,7 @@ _POLL_S: Final = 0.25
 
 async def require_current(plan: Plan, running: Terms, facts: Facts) -> None:
     """Compare the served store with the program's archive. Raises StoreConflictError, StorageError."""
-    writes_tenure = BACKUP in running.protections(facts.waived) and earlier.series(running.version) >= [0, 7]
+    writes_tenure = BACKUP in running.protections(facts.waived)
     if is_clustered(plan.data_dir) or not (writes_tenure or read_tenure(plan.data_dir)):
         return
     currency, problem = Currency.UNKNOWN, f"no result within {LIMIT_S:g} s"

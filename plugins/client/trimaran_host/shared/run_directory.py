@@ -47,7 +47,6 @@ from trimaran_client.file_locks import NO_FORK, LockFile, is_locked, local_lock_
 from trimaran_client.log_relay import LOG
 from trimaran_client.remote.endpoint import DIRECTORY_SOCKET, creation_advice, request_socket
 from trimaran_host.shared.decision import Facts, StoreState
-from trimaran_host.shared.earlier_releases import PROTOCOL
 from trimaran_host.shared.terms import StoreConflictError, Terms
 from trimaran_support.socket_paths import socket_address
 
@@ -198,7 +197,7 @@ class RunDirectory:
     def read_terms(self) -> Terms | None:
         try:
             found = dict(json.loads(self.terms.read_bytes()))
-            found = found.get("exact", found)
+            found = found.get("exact", found)  # where releases 0.6 to 0.8 wrote them
             return Terms(str(found["version"]), dict(found["settings"]), bool(found["is_server"]))
         except (FileNotFoundError, NotADirectoryError):
             return None
@@ -211,7 +210,7 @@ class RunDirectory:
         )
 
     def write_terms(self, terms: Terms) -> None:
-        replace_file(self.terms, json.dumps({**terms.stated_by(PROTOCOL)._asdict(), "exact": terms._asdict()}).encode())
+        replace_file(self.terms, json.dumps(terms._asdict()).encode())
         self.give_to_owner(self.terms)
 
     def waive(self, terms: Terms, names: Collection[str]) -> None:

@@ -50,7 +50,7 @@ def comparable(given: Mapping[str, Any], config: NodeConfig) -> dict[str, str]:
     declared = DeclaredOptions(config)
     for table, options in config.plugin_options.items():
         for name, value in options.items():
-            # Recognize paths by option name, not by field declaration: 0.6 hosts compare all other options as hashes.
+            # Recognize paths by option name, not by field declaration: the terms of other releases must stay comparable.
             is_path = declared.is_named_as_path(table, name, value)
             is_path |= (table, name) == (BACKUP, "url") and isinstance(value, str | Path) and "://" not in str(value)
             text = os.path.abspath(os.path.expanduser(value)) if is_path else _hashed(value)

@@ -17,7 +17,7 @@ from enum import Enum, auto
 from typing import Final, NamedTuple
 
 from trimaran.failures import StartupError
-from trimaran_host.shared import earlier_releases as earlier
+from trimaran_host.shared.releases import series
 from trimaran_settings.protections import AUDIT_LOG, BACKUP, BACKUP_KEY, omitted, table_of
 
 LOG_SETTINGS: Final = ("log_level", "log_outputs", "log_format")
@@ -39,7 +39,7 @@ def hash_of(text: str) -> str:
 
 
 def is_same(one: str | None, other: str | None) -> bool:
-    """Whether two entries match, hashed or not. A secret path is hashed until its file exists, except in 0.6."""
+    """Whether two entries match, hashed or not. A secret path is hashed until its file exists."""
     return one in (other, hash_of(repr(other))) or other == hash_of(repr(one))
 
 
@@ -71,22 +71,15 @@ class Terms(NamedTuple):
 
     @property
     def digest(self) -> str:
-        if earlier.is_0_5(self.version):
-            return earlier.NO_DIGEST
         return hashlib.sha256(json.dumps(self, sort_keys=True).encode()).hexdigest()[:16]
 
     @property
     def restores(self) -> bool:
         return self.settings.get("tasks.backup.restore") == "true"
 
-    def stated_by(self, version: str) -> Terms:
-        """The same terms in an earlier release."""
-        return Terms(version, earlier.as_stated_by(version, self.settings, is_server=self.is_server), self.is_server)
-
     def protections(self, waived: Waived = ()) -> list[str]:
         kinds, digest = (f"{PLUGIN}admission=", f"{PLUGIN}observers="), self.digest
         names = [name.removeprefix(PLUGIN) for name in self.settings if name.startswith(kinds)]
-        names = names or earlier.checks_and_observers(self.settings)
         names += [name for name, entry in _ENTRIES.items() if entry in self.settings]
         return [name for name in names if name != "observers=audit" and (digest, name) not in waived]
 
@@ -96,7 +89,7 @@ class Terms(NamedTuple):
     def standing(self, running: Terms, waived: Waived) -> Standing:
         if self.digest == running.digest:
             return Standing.IN_FORCE
-        if running.is_server or earlier.series(running.version) > earlier.series(self.version):
+        if running.is_server or series(running.version) > series(self.version):
             return Standing.YIELDING
         if self.omits(running, waived):
             return Standing.OMITTING

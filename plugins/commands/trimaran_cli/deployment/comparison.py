@@ -38,7 +38,7 @@ def compare(deployment: Deployment, endpoints: Sequence[str] = ()) -> Comparison
                 within += rejected_root(deployment, member)
         return Comparison(within, [f"whether the cluster matches its directory ({error})"])
     silent = ", ".join(each.name for each in live.members if each.has_started and each.id not in live.files)
-    unchecked = [f"the files of {silent} (no response, or a release before 0.6)"] if silent else []
+    unchecked = [f"the files of {silent} (no response)"] if silent else []
     return Comparison([*differences(deployment, live), *within], unchecked, live)
 
 

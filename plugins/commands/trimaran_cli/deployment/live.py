@@ -15,7 +15,7 @@ import click
 
 from trimaran import connect_blocking
 from trimaran.api import messages as pb
-from trimaran.api.errors import ApiError, PermissionDenied, StatusCode
+from trimaran.api.errors import ApiError, PermissionDenied
 from trimaran_cli.deployment.differences import LiveState
 from trimaran_cli.deployment.existing import Deployment, MemberFolder
 from trimaran_cli.deployment.plan import PROFILE
@@ -67,32 +67,17 @@ class LiveCluster:
         )
 
     def ban(self, name: str) -> None:
-        if not self._send_ban(pb.BanRequest(name=name)):
-            click.echo(
-                f"Warning: a cluster with a release before 0.6 cannot ban {name}, so it can rejoin until the members have "
-                "their new files. If you copy those later, run this command again first.",
-                err=True,
-            )
+        self._send_ban(pb.BanRequest(name=name))
 
     def lift_ban(self, name: str) -> None:
         self._send_ban(pb.BanRequest(name=name, lift=True))
 
-    def _send_ban(self, request: pb.BanRequest) -> bool:
-        """Returns False if the cluster does not support bans."""
-        is_supported = True
-
+    def _send_ban(self, request: pb.BanRequest) -> None:
         def attempt() -> bool:
-            nonlocal is_supported
-            try:
-                self._client.backend.call("/trimaran.Members/Ban", request.SerializeToString())
-            except ApiError as error:
-                if error.code is not StatusCode.UNIMPLEMENTED:
-                    raise
-                is_supported = False
+            self._client.backend.call("/trimaran.Members/Ban", request.SerializeToString())
             return True
 
         wait_until(attempt, "the cluster")
-        return is_supported
 
 
 def _root_files(deployment: Deployment) -> list[Path]:

@@ -203,9 +203,7 @@ def _require_locked_out(
     is_taken = any(each.name == name for each in live.members) or deployment.member(name)
     if is_taken or not (was_removed and first.is_remote and first.transport):
         return
-    # Members of earlier releases describe themselves, but not their files.
-    is_before_bans = live.unix_time is not None and not live.files
-    if not is_before_bans and (uses_tls(first.transport) or first.transport.name == NACL):
+    if uses_tls(first.transport) or first.transport.name == NACL:
         needed = _revocations_of(deployment, name)
         gone = leaving and leaving.entry_in(live.members, deployment.without(leaving.name))
         for entry in (each for each in live.members if each is not gone):
@@ -346,7 +344,6 @@ def _revoke_keys(changes: Changes, name: str, urls: Sequence[str], members: Sequ
     paths = [each.folder / revoked_keys.FILE_NAME for each in members]
     keys = {key.hex() for url in urls if (key := key_in(url))}.union(*map(revoked_keys.read_revoked_keys, paths))
     changes.write(dict.fromkeys(paths, "".join(f"{key}\n" for key in sorted(keys))), f"revoke {name}'s key")
-    changes.notes.append(f"Restart any member that runs a release before 0.6: until then, it accepts {name}'s key.")
 
 
 def stopping_advice(member: MemberFolder, retired: Path) -> str:

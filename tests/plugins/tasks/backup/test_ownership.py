@@ -15,7 +15,7 @@ import trio.testing
 
 import trimaran
 from tests import servers
-from tests.compatibility.released.released_build import package_path, released_build
+from tests.compatibility.released.released_build import previous_release
 from tests.plugins.client.embedded.programs import DEADLINE_S
 from tests.plugins.client.host.shared.hosts import holding, hosts, replace_host, until
 from tests.plugins.tasks.backup.live import archived, cli, logged, newest_catalog, remove_claims
@@ -678,7 +678,7 @@ def test_from_the_previous_release_and_back_and_up_again(tmp_path, monkeypatch, 
             pass
 
     monkeypatch.setattr(ownership, "SILENCE_S", 0.2)
-    older = ["env", f"PYTHONPATH={package_path(released_build(tmp_path / 'release', '74990f9'))}"]
+    older = previous_release(tmp_path)
     disks = iter(["data"] * 9 if has_volume else map(str, range(9)))
     run_older(next(disks), 1)
     assert run(second := next(disks)) == 2

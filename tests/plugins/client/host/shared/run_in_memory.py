@@ -22,7 +22,7 @@ SETTINGS = {
     "optional and limit": {"plugin observers=optional": "", "max_txn_ops": "8"},
     "optional and required": {"plugin observers=optional": "", "plugin observers=required": ""},
 }
-TERMS = {name: Terms("0.7.0", settings) for name, settings in SETTINGS.items()}
+TERMS = {name: Terms("0.9.0", settings) for name, settings in SETTINGS.items()}
 DIGESTS = {name: terms.digest for name, terms in TERMS.items()}
 
 

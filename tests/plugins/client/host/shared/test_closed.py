@@ -10,15 +10,12 @@ import pytest
 import trio
 
 import trimaran
-from tests.compatibility.released.released_build import package_path, released_build
+from tests.compatibility.released.released_build import previous_release
 from tests.plugins.client.embedded.programs import DEADLINE_S
 from tests.plugins.client.host.shared.hosts import guest, has_host, holding, hosts, refusal, until
 from tests.servers import child_environment
 from trimaran import errors, open_node_blocking, open_store_blocking
-from trimaran_host.closed_store import guest_settings
 from trimaran_host.shared.guest import Guest
-from trimaran_host.shared.run_directory import RunDirectory
-from trimaran_host.shared.terms import Terms
 from trimaran_settings import record
 
 
@@ -112,18 +109,6 @@ def test_command_is_refused_if_the_last_settings_were_not_recorded(tmp_path, mon
     assert record.read_record(tmp_path).incomplete == []
 
 
-@pytest.mark.parametrize("observers", ["'other'", "'other','audit'", "'other,audit'", "rules.observe"])
-def test_audit_log_of_the_last_release_is_kept_beside_other_observers(tmp_path, monkeypatch, observers):
-    monkeypatch.setattr("trimaran_host.closed_store._is_installed", lambda _: True)
-    open_node_blocking(data_dir=tmp_path).close()
-    record.void_record(tmp_path)
-    os.utime(tmp_path / record.FILE, (0, 0))  # from before a rollback
-    (run := RunDirectory(tmp_path)).create()
-    run.write_terms(Terms("0.5.0", {"observers": observers, "observer.audit.file": f"{tmp_path}/audit"}))
-    assert guest_settings(run).config.observers.count("audit") == 1
-    assert ("other" in guest_settings(run).config.observers) == ("other" in observers)
-
-
 @pytest.mark.long
 def test_hung_host_of_a_cancelled_command_exits(tmp_path):
     async def cancel_command():
@@ -144,17 +129,6 @@ def test_hung_host_of_a_cancelled_command_exits(tmp_path):
         until(lambda: not has_host(data))
 
 
-def test_unchanged_record_replaces_the_terms_of_a_rollback(tmp_path):
-    open_node_blocking(data_dir=tmp_path, admission=[lambda _: None]).close()
-    (run := RunDirectory(tmp_path)).create()
-    run.write_terms(Terms("0.5.0", {}))
-    for second, path in enumerate([tmp_path / record.FILE, run.terms]):
-        os.utime(path, (second, second))
-    assert not guest_settings(run).config.admission
-    open_node_blocking(data_dir=tmp_path, admission=[lambda _: None]).close()
-    assert guest_settings(run).config.admission
-
-
 def test_record_has_no_secret():
     options = {"wrapper.vault": {"pin": "hunter2"}, "observer.hook": {"urls": ["https://host/hunter2"]}}
     options["admission.limits"] = {"rules": [{"max_keys": 3}]}
@@ -165,8 +139,8 @@ def test_record_has_no_secret():
 
 
 @pytest.mark.long
-def test_last_release_can_open_the_store_after_a_command_or_a_downgrade(tmp_path):
-    data, older = tmp_path / "data", ["env", f"PYTHONPATH={package_path(released_build(tmp_path / 'old', '2e27791'))}"]
+def test_previous_release_can_open_the_store_after_a_command_or_a_program(tmp_path):
+    data, older = tmp_path / "data", previous_release(tmp_path)
 
     def run_older(expected):
         program = "with trimaran.open_store_blocking('data', storage='lmdb', max_txn_ops=4, open_timeout_s=120) as s:"
@@ -181,7 +155,6 @@ def test_last_release_can_open_the_store_after_a_command_or_a_downgrade(tmp_path
     run_older(6)
     with open_node_blocking(data_dir=data, storage="lmdb") as node:
         node.put("n", b"7", ttl_s=3600)
-    command(data, "downgrade enable 3.7.5")
     run_older(8)
 
 

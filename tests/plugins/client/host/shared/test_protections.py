@@ -16,7 +16,7 @@ import pytest
 import trio
 
 import trimaran
-from tests.compatibility.released.released_build import package_path, released_build
+from tests.compatibility.released.released_build import PREVIOUS_VERSION, previous_release
 from tests.plugins.client.embedded.programs import DEADLINE_S
 from tests.plugins.client.host.shared.hosts import guest, has_limit, holding, hosts, releases, replace_host, until
 from tests.plugins.tasks.backup.live import cli
@@ -111,9 +111,6 @@ def follow_advice(text):
 def test_standing(running, own, standing):
     running, own = (make_plan("data", each).terms for each in (running, own))
     assert own.standing(running, ()) is standing
-    for version in ("0.5.0", "0.6.1") if len(running.protections()) == 1 else ():
-        expected = Standing.PENDING if standing is Standing.ADDING else standing
-        assert own.standing(running.stated_by(version), ()) is expected
 
 
 @pytest.mark.parametrize(
@@ -143,12 +140,6 @@ def test_backup_without_its_recorded_key_is_no_addition():
     running, own = (make_plan("data", each).terms for each in ({}, {"backup_url": "b"}))
     lacking = {(running.digest, name) for name in ("backup_url", "backup_key_file")}
     assert own.standing(running, lacking) is Standing.PENDING
-
-
-def test_addition_waits_for_the_clients_of_release_0_5():
-    running, own = (make_plan("data", each).terms for each in ({}, LIMITS))
-    standings = [decision.Facts(frozenset(each), terms=running).standing(own) for each in ([running.digest], [""])]
-    assert standings == [Standing.ADDING, Standing.PENDING]
 
 
 @pytest.mark.long
@@ -302,9 +293,8 @@ def test_upgraded_package_takes_effect_when_the_old_process_has_left(tmp_path, i
 
 @pytest.mark.long
 @pytest.mark.parametrize("settings", [{}, LIMITS])
-@pytest.mark.parametrize(("commit", "release"), [("74990f9", "0.6.1"), ("f73f774", "0.7.0")])
-def test_reload_from_an_earlier_release_and_back(tmp_path, settings, commit, release):
-    data, older = tmp_path / "data", ["env", f"PYTHONPATH={package_path(released_build(tmp_path / 'old', commit))}"]
+def test_reload_from_the_previous_release_and_back(tmp_path, settings):
+    data, older = tmp_path / "data", previous_release(tmp_path)
     program = OPENING.replace(")", f", **{settings})")
     with holding(program, tmp_path, older) as old, open_store_blocking(data, **settings) as new:
         old.kill()
@@ -314,7 +304,7 @@ def test_reload_from_an_earlier_release_and_back(tmp_path, settings, commit, rel
             new.close()
             until(lambda: len(hosts(data)) == 3)
             assert (reader.get("n").value, is_checked(reader)) == (b"1", bool(settings))
-    assert releases(data) == [release, trimaran.__version__, release]
+    assert releases(data) == [PREVIOUS_VERSION, trimaran.__version__, PREVIOUS_VERSION]
 
 
 @pytest.mark.long

@@ -1,6 +1,5 @@
 """Cached reads of a shared store are linearizable across processes, and injected bugs fail that check."""
 
-import os
 import shutil
 import signal
 import time
@@ -11,9 +10,8 @@ import pytest
 
 import trimaran
 from tests import servers
-from tests.compatibility.released.released_build import package_path, released_build
 from tests.plugins.client.embedded.programs import DEADLINE_S
-from tests.plugins.client.host.shared.hosts import holding, releases, replace_host, until
+from tests.plugins.client.host.shared.hosts import replace_host, until
 from tests.plugins.client.host.shared.read_history import QUIET, History, WrongRead, check, paused, reply
 from tests.plugins.client.host.shared.readers import KEYS
 from trimaran import Put
@@ -234,27 +232,6 @@ def test_takeover_by_a_server(history, tmp_path):
         history.open_writer()
         history.txn()
     check_uncached(history)
-
-
-@pytest.mark.long
-def test_takeover_by_a_release_without_counters(history, tmp_path):
-    """A process of 0.5 starts each host from what is installed, and keeps the data in its own format."""
-    installed = released_build(tmp_path / "installed", "2e27791")
-    path = os.pathsep.join([package_path(installed), *filter(None, [os.environ.get("TRIMARAN_SITE")])])
-    program = "store = trimaran.open_store_blocking('data', open_timeout_s=120); store.get('k')"
-    with holding(program, tmp_path, ["env", f"PYTHONPATH={path}"]):
-        removed = installed.rename(tmp_path / "removed")
-        replace_host(history.data)
-        history.start()
-        history.warm()
-        history.store.close()
-        with history.stopped():
-            removed.rename(installed)
-            replace_host(history.data)
-            history.open_writer()
-            history.txn()
-        check_uncached(history)
-        assert releases(history.data) == ["0.5.0", trimaran.__version__, "0.5.0"]
 
 
 @pytest.mark.long

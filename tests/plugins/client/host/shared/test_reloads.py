@@ -9,7 +9,7 @@ from importlib import import_module
 import pytest
 
 import trimaran
-from tests.compatibility.released.released_build import package_path, released_build
+from tests.compatibility.released.released_build import PREVIOUS_VERSION, package_path, previous_release, released_build
 from tests.plugins.client.embedded.programs import DEADLINE_S
 from tests.plugins.client.host.shared.hosts import (
     counting,
@@ -24,12 +24,9 @@ from tests.plugins.client.host.shared.hosts import (
 from tests.plugins.tasks.backup.live import cli
 from tests.servers import free_port
 from trimaran import errors, open_store_blocking
-from trimaran.node import NodeConfig
 from trimaran_client.file_locks import is_locked
-from trimaran_host.ports import check_new_ports
 from trimaran_host.shared import attachment, decision
 from trimaran_host.shared.differences import differences
-from trimaran_host.shared.earlier_releases import NO_DIGEST
 from trimaran_host.shared.run_directory import RunDirectory
 from trimaran_host.shared.terms import Terms
 
@@ -187,22 +184,6 @@ def test_reload_on_a_full_disk_completes_when_there_is_space(tmp_path, next_host
 
 
 @pytest.mark.long
-def test_rollback_is_cancelled_if_a_newer_process_joins(tmp_path):
-    def version():
-        return reader.maintenance.status().storage_version
-
-    run = RunDirectory(tmp_path)
-    with open_store_blocking(tmp_path) as new, trimaran.connect_blocking(str(tmp_path)) as reader:  # noqa: SIM117
-        # The lock keeps the host from completing the rollback.
-        with until(lambda: run.try_lock(run.join_lock)), run.add_client(NO_DIGEST):
-            new.close()
-            until(lambda: version() == "3.7.5")
-            with run.add_client(run.read_terms().digest):
-                until(lambda: version() == "3.7.6")
-                assert has_host(tmp_path)
-
-
-@pytest.mark.long
 def test_changed_code_of_a_plugin_takes_effect(tmp_path):
     program = "import rules; store = trimaran.open_store_blocking('data', admission=[rules.admit], open_timeout_s=120)"
     (rules := tmp_path / "rules.py").write_text("def admit(request): return 'denied'")
@@ -217,31 +198,30 @@ def test_changed_code_of_a_plugin_takes_effect(tmp_path):
 
 @pytest.mark.long
 def test_reload_from_the_last_release_and_back(tmp_path):
-    data, older = tmp_path / "data", ["env", f"PYTHONPATH={package_path(released_build(tmp_path / 'old', '2e27791'))}"]
+    data, older = tmp_path / "data", previous_release(tmp_path)
     with holding(OPENING, tmp_path, older) as old, open_store_blocking(data) as new:
         new.put("ttl/before", b"", ttl_s=3600)
         with counting(new):
             old.kill()
             until(lambda: len(hosts(data)) == 2)
         new.put("ttl/after", b"", ttl_s=3600)
-        until(lambda: new.maintenance.status().storage_version == "3.7.6")
         with holding(OPENING, tmp_path, older), trimaran.connect_blocking(str(data)) as reader:
             new.close()
             until(lambda: len(hosts(data)) == 3)
             assert [reader.lease_time_to_live(kv.lease).granted_ttl_s for kv in reader.get_prefix("ttl/")] == [3600] * 2
-    assert releases(data) == ["0.5.0", trimaran.__version__, "0.5.0"]
+    assert releases(data) == [PREVIOUS_VERSION, trimaran.__version__, PREVIOUS_VERSION]
 
 
 @pytest.mark.long
 def test_process_of_the_last_release_can_start_a_host_after_an_upgrade_in_place(tmp_path):
-    data, installed = tmp_path / "data", released_build(tmp_path / "installed", "2e27791")
+    data, installed = tmp_path / "data", released_build(tmp_path / "installed")
     path = os.pathsep.join([package_path(installed), *filter(None, [os.environ.get("TRIMARAN_SITE")])])
     with holding(OPENING + "; store.put('k', b'v')", tmp_path, ["env", f"PYTHONPATH={path}"]):
         installed.rename(tmp_path / "removed")
         replace_host(data)
         with open_store_blocking(data) as new:
-            assert (new.get("k").value, new.maintenance.status().storage_version) == (b"v", "3.7.5")
-    assert releases(data) == ["0.5.0", trimaran.__version__]
+            assert new.get("k").value == b"v"
+    assert releases(data) == [PREVIOUS_VERSION, trimaran.__version__]
 
 
 @pytest.mark.parametrize(
@@ -262,20 +242,24 @@ def test_only_storage_encryption_and_access_control_are_unsafe(names, is_unsafe)
         assert [differences(one, other)[0].is_unsafe for one, other in (terms, terms[::-1])] == [is_unsafe] * 2
 
 
-def test_omitted_backup_key_is_unsafe_only_beside_a_host_that_has_not_recorded_it():
-    own = Terms("0.7.0", {"tasks.backup.url": "/backup"})
-    keyed = [Terms(version, own.settings | {"tasks.backup.key_file": "/key"}) for version in ("0.7.0", "0.6.1")]
-    assert [differences(own, each)[-1].is_unsafe for each in keyed] == [False, True]
+def test_omitted_backup_key_is_unsafe_only_beside_a_server_which_records_none():
+    own = Terms("0.9.0", {"tasks.backup.url": "/backup"})
+    keyed = [Terms("0.9.0", own.settings | {"tasks.backup.key_file": "/key"}, is_server) for is_server in (False, True)]
+    found = [differences(own, each, named=["tasks.backup.key_file"])[-1] for each in keyed]
+    assert [each.is_unsafe for each in found] == [False, True]
     assert differences(keyed[0], own)[-1].is_unsafe
 
 
-def test_only_new_ports_are_checked_beside_a_host_of_the_last_release(tmp_path):
-    with socket.create_server(("127.0.0.1", 0)) as taken:
-        url = f"http://127.0.0.1:{taken.getsockname()[1]}"
-        check = partial(check_new_ports, RunDirectory(tmp_path), NodeConfig(listen_client_urls=[url]))
-        check(Terms("0.5.0", {"listen_client_urls": repr(url)}))
-        with pytest.raises(trimaran.StartupError, match="cannot listen"):
-            check(Terms("0.5.0", {"listen_client_urls": "'unix://other'"}))
+@pytest.mark.parametrize("version", ["0.5.0", "0.6.1", "0.7.0"])
+def test_store_that_is_open_in_an_older_release_is_refused_until_that_has_stopped(tmp_path, version):
+    (run := RunDirectory(tmp_path)).create()
+    run.write_terms(older := Terms(version, {}))
+    with run.add_client(older.digest), pytest.raises(trimaran.StoreConflictError) as refused:
+        open_store_blocking(tmp_path)
+    assert f"is open in trimaran {version}, which cannot run beside" in str(refused.value)
+    assert run.read_terms() == older
+    with open_store_blocking(tmp_path) as store:
+        assert store.increment("n") == 1
 
 
 def test_copy_of_a_policy_in_another_folder_is_safe(tmp_path):
