@@ -17,9 +17,6 @@ from typing import BinaryIO
 
 from trimaran.platforms import IS_WINDOWS, fcntl
 
-#: What plugins may use. `PartFile` is only for trimaran's own packages.
-__all__ = ["fsync_data", "fsync_dir", "fsync_file", "full_fsync", "replace_file"]
-
 _UNKNOWN_HERE = (errno.ENOTSUP, errno.EINVAL, errno.ENOTTY)
 
 
