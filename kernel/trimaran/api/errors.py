@@ -675,6 +675,12 @@ def not_by_hand(what: str) -> ApiError:
     return _refused(StatusCode.FAILED_PRECONDITION, text)
 
 
+def below_floor(current: str, floor: str) -> ApiError:
+    """For a write while the cluster's version is one at which this build does not serve."""
+    text = f"etcdserver: the cluster is at version {current}, and must first be raised to {floor}"
+    return _refused(StatusCode.UNAVAILABLE, text)
+
+
 def not_before(what: str, version: str, current: str) -> ApiError:
     """For a request that members at the current cluster version could not read from the log."""
     text = (

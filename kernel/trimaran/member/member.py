@@ -130,7 +130,7 @@ class Member(MemberCore):
 
         serial = random.getrandbits(31) << 32
         self.proposals = Proposals(self, serial)
-        self.leader_requests = LeaderRequests(self, self.proposals, self._all_unapplied)
+        self.leader_requests = LeaderRequests(self, self.proposals)
         self.reads = Reads(self, serial)
         #: Confirms that this member still leads, without waiting for its state. Its contexts differ from those of reads.
         self.leadership = Reads(self, serial | 1 << 63, needs_state=False)
@@ -263,10 +263,6 @@ class Member(MemberCore):
         if consensus is not None and index <= consensus.last_index:
             return consensus.tail(self.machine.applied_index, index)
         return list(self.applier.backlog) if index <= self.applier.last_index else None
-
-    def _all_unapplied(self) -> Sequence[Entry]:
-        consensus = self.order.consensus
-        return self.unapplied(0 if consensus is None else consensus.last_index) or ()
 
     def in_this_turn(self, job: Callable[[], None]) -> None:
         """Run a job when the input of this turn has been read, to handle it as one batch."""

@@ -17,7 +17,7 @@ from trimaran.api.errors import DowngradeInProcess, InvalidDowngradeTargetVersio
 from trimaran.mvcc.batch import WriteBatch
 from trimaran.state import meta
 from trimaran.state.entry import SINCE, EntryError, Kind
-from trimaran.state.version import VERSIONS, Version
+from trimaran.state.version import FLOOR, VERSIONS, Version
 
 VERSION_KEY = b"cluster_version"
 TARGET_KEY = b"downgrade_target"
@@ -60,7 +60,8 @@ class ClusterVersion:
     """Attributes:
     current: the cluster's version.
     target: the target of a downgrade in progress; None without one.
-    is_timed: `allows(Kind.TIMED)`, which each proposal needs.
+    is_timed: `allows(Kind.TIMED)`, which each applied entry needs.
+    is_below_floor: `current < FLOOR`, which each proposal needs.
     understood: the versions that this build supports, ascending; the last is its own.
     """
 
@@ -68,6 +69,7 @@ class ClusterVersion:
         self.understood = understood
         self.current = understood[0]
         self.is_timed = self.allows(Kind.TIMED)
+        self.is_below_floor = self.current < FLOOR
         self.target: Version | None = None
 
     @property
@@ -76,8 +78,8 @@ class ClusterVersion:
 
     @property
     def below(self) -> Version | None:
-        """The version before the cluster's; None if this build knows none."""
-        lower = [version for version in self.understood if version < self.current]
+        """The version before the cluster's; None if this build serves at none."""
+        lower = [version for version in self.understood if FLOOR <= version < self.current]
         return lower[-1] if lower else None
 
     def load(self, current: bytes | None, target: bytes | None) -> None:
@@ -90,6 +92,7 @@ class ClusterVersion:
     def _move_to(self, version: Version) -> None:
         self.current = version
         self.is_timed = self.allows(Kind.TIMED)
+        self.is_below_floor = self.current < FLOOR
 
     def objection(self, version: Version) -> str:
         """Why this build cannot join a cluster at `version`; "" if it can."""

@@ -16,7 +16,6 @@ from trimaran.mvcc.hash import hash_kv
 from trimaran.mvcc.revision import Revision
 from trimaran.mvcc.store import KeyValueHash
 from trimaran.state.entry import Kind
-from trimaran.state.version import Version
 from trimaran_parts.upkeep.corruption import UNREACHABLE_S, Comparison, Outvoted
 from trimaran_parts.upkeep.verdict import Fingerprint, conclude, decode_fingerprint
 
@@ -281,30 +280,11 @@ def test_version_that_only_the_compaction_revision_shows_is_compared():
     assert compare(cluster, cluster.leader).corrupt == (peer.id,)
 
 
-@pytest.mark.parametrize("older", [1, 2, 3])
-def test_members_that_hash_at_different_cluster_versions_do_not_differ(older):
+def test_fingerprint_has_the_scope_that_earlier_releases_send():
     cluster = with_an_oldest_version()
-    for peer in cluster.alive[:older]:
-        peer.member.machine.version.current = Version(3, 7, 4)
-    comparison = compare(cluster, cluster.leader)
-    assert (comparison.corrupt, comparison.is_split, len(comparison.silent)) == ((), False, int(older < 3))
-
-
-def test_fingerprint_has_the_hash_of_earlier_releases_while_they_may_be_members():
-    cluster = with_an_oldest_version()
-    for peer in cluster.alive:
-        peer.member.machine.version.current = Version(3, 7, 4)
     compare(cluster, cluster.leader)
     (computed,) = cluster.leader.corruption._fingerprints.values()
-    assert decode_fingerprint(computed.value).keys == (8, hash_kv(cluster.leader.member.store).hash)
-
-
-def test_keys_are_compared_before_the_cluster_version_has_compare_entries():
-    cluster = filled(repairs=True, newest=False)
-    peer = cluster.followers[0]
-    damage(peer, 5)
-    assert compare(cluster, cluster.leader).corrupt == (peer.id,)
-    assert alarms(cluster.leader) == [peer.id]
+    assert decode_fingerprint(computed.value).keys[0] == -3 - 8
 
 
 @pytest.mark.parametrize(

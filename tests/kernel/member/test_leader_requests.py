@@ -115,7 +115,3 @@ def test_a_downgrade_leaves_nothing_that_the_older_version_does_not_know():
     assert late(plain, Kind.CLUSTER_VERSION, Step(VERSIONS[-1], OLD).encode()).error is None
     assert plain.store.get(meta.BUCKET, meta.LEADER_SEQUENCE_KEY) is None
     assert plain.machine.members.get(plain.member.id).incarnation == 0
-    plain.run(29.0)
-    assert plain.machine.lessor.get(1).remaining == 0, "a stale checkpoint could not be rejected, so none is taken"
-    plain.run(2.0)
-    assert 1 not in plain.machine.lessor

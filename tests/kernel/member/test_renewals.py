@@ -9,10 +9,8 @@ from trimaran.api import messages as pb
 from trimaran.member.base.config import MemberConfig
 from trimaran.member.parts.peer_rpc_codec import PeerMethod, PeerRpc
 from trimaran.raft import Message, MessageKind
-from trimaran.state.cluster_version import Step, encode_version
 from trimaran.state.entry import Kind
 from trimaran.state.leases import digest
-from trimaran.state.version import VERSIONS, Version
 
 LEASE = "/etcdserverpb.Lease/"
 RENEWING = (PeerMethod.LEASE_RENEW, PeerMethod.LEASE_RENEW_PROMPTLY)
@@ -39,16 +37,14 @@ def is_renewal(message):
     return isinstance(message, PeerRpc) and message.method in RENEWING and not message.is_response
 
 
-@pytest.mark.parametrize(("newest", "requests"), [(True, 1), (False, 50)])
-def test_renewals_of_one_turn_share_a_request_and_a_confirmation(newest, requests):
-    """An older leader takes one lease per request, but they do not wait for each other."""
-    cluster = PlainCluster(newest=newest)
+def test_renewals_of_one_turn_share_a_request_and_a_confirmation():
+    cluster = PlainCluster()
     grant(cluster, *range(1, 50))
     cluster.carried.clear()
     call = renew(cluster.followers[0], *range(1, 51))
     cluster.settle()
     assert [(each.ID, each.TTL) for each in call.messages] == [*((lease, 5) for lease in range(1, 50)), (50, 0)]
-    assert sum(map(is_renewal, cluster.carried)) == requests
+    assert sum(map(is_renewal, cluster.carried)) == 1
     assert sum(isinstance(each, Message) and each.kind is MessageKind.HEARTBEAT for each in cluster.carried) <= 2
 
 
@@ -175,13 +171,8 @@ def test_lease_whose_expiry_is_stuck_delays_no_other_renewal_of_its_batch():
 
 
 @pytest.mark.parametrize("end", ["expiry", "revocation", "conditional revocation"])
-@pytest.mark.parametrize("version", [Version(3, 7, 4), VERSIONS[-1]], ids=str)
-def test_leader_that_lags_does_not_shorten_a_lease_that_reuses_an_id(end, version):
+def test_leader_that_lags_does_not_shorten_a_lease_that_reuses_an_id(end):
     cluster = PlainCluster()
-    cluster.leader.member.propose(Kind.DOWNGRADE, encode_version(version), lambda _: None)
-    cluster.leader.member.propose(Kind.CLUSTER_VERSION, Step(VERSIONS[-1], version).encode(), lambda _: None)
-    cluster.settle()
-    assert cluster.leader.member.machine.version.current == version
     grant(cluster, 1, ttl_s=2)
     cluster.lost = lambda _, to, sent: isinstance(sent, Message) and sent.kind is MessageKind.APPEND
     follower = cluster.followers[0]

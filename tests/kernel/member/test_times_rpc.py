@@ -11,9 +11,6 @@ from trimaran import errors
 from trimaran.api import messages as pb
 from trimaran.api.errors import from_status
 from trimaran.api.learner_policy import LearnerMode, LearnerPolicy
-from trimaran.state.cluster_version import Step
-from trimaran.state.entry import Kind
-from trimaran.state.version import VERSIONS
 from trimaran_client import Client
 from trimaran_parts.maintenance.times import TIMES_PATH
 
@@ -92,16 +89,11 @@ def test_time_is_refused_after_a_clock_was_ahead(caplog):
 
 
 def test_times_before_the_upgrade_are_unavailable_but_not_compacted():
-    plain = PlainMember(newest=False)
-    put = pb.PutRequest(key=b"k")
+    plain = PlainMember()
     for _ in range(3):
-        plain.call("/etcdserverpb.KV/Put", put)
-    with pytest.raises(errors.TimesUnavailable, match="cluster version"):
-        revision_at(plain, "1s")
+        plain.call("/etcdserverpb.KV/Put", pb.PutRequest(key=b"k"))
     plain.call("/etcdserverpb.KV/Compact", pb.CompactionRequest(revision=2))
-    plain.member.propose(
-        Kind.CLUSTER_VERSION, Step(plain.machine.version.current, VERSIONS[-1]).encode(), lambda _: None
-    )
+    plain.machine.times.clear(plain.machine.store.batch)  # as in the data of 0.2
     put_at(plain, 2000)
     with pytest.raises(errors.TimesUnavailable, match=r"the oldest available time is .*the oldest revision is 2"):
         revision_at(plain, "1m")

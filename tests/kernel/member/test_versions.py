@@ -8,6 +8,7 @@ import pytest
 
 from tests.kernel.member.plain import PlainMember
 from tests.kernel.member.plain_cluster import PlainCluster, PlainPeer
+from tests.next_version import NEXT, OWN
 from trimaran.api import errors
 from trimaran.api.messages import DowngradeRequest, StatusRequest
 from trimaran.api.services import RPCS, highest_level
@@ -21,7 +22,7 @@ from trimaran.state.entry import EntryError, Kind, encode_entry
 from trimaran.state.membership import MemberInfo
 from trimaran.state.version import VERSIONS, Version, parse_version
 
-OLD, NEW, NEWER = Version(3, 7, 0), Version(3, 7, 1), Version(3, 8, 0)
+OLD, NEW, NEWER = OWN, NEXT, Version(3, 8, 0)
 DOWNGRADE = "/etcdserverpb.Maintenance/Downgrade"
 STATUS = "/etcdserverpb.Maintenance/Status"
 VALIDATE, ENABLE, CANCEL = DowngradeRequest.VALIDATE, DowngradeRequest.ENABLE, DowngradeRequest.CANCEL
@@ -33,7 +34,7 @@ def run_build(peer: PlainPeer, *understood: Version) -> None:
 
 
 def cluster_of(*builds: Iterable[Version]) -> PlainCluster:
-    cluster = PlainCluster(len(builds), newest=False)
+    cluster = PlainCluster(len(builds))
     for peer, build in zip(cluster.peers.values(), builds, strict=True):
         run_build(peer, *build)
         VersionKeeper(peer.member).start()
@@ -72,8 +73,8 @@ def test_every_new_entry_kind_has_a_listed_version() -> None:
 @pytest.mark.parametrize(
     ("text", "version"),
     [
-        ("3.7", OLD),
-        ("3.7.1", NEW),
+        ("3.7", Version(3, 7, 0)),
+        ("3.7.1", Version(3, 7, 1)),
         ("3.8.0-rc.1", NEWER),
         ("", None),
         ("three", None),
@@ -90,7 +91,7 @@ def test_version_parsing(text: str, version: Version | None) -> None:
 
 def test_numbers_in_the_log_never_change() -> None:
     assert (Kind.CLUSTER_VERSION, Kind.DOWNGRADE, PeerMethod.VERSION) == (12, 13, 7)
-    assert Step(OLD, NEW).encode().hex() == "000300070000000300070001"
+    assert Step(*VERSIONS[:2]).encode().hex() == "000300070000000300070001"
     assert decode_step(Step(OLD, NEW).encode()) == Step(OLD, NEW)
     for body in (b"", b"\0" * 11, b"\0" * 13):
         with pytest.raises(EntryError):
@@ -136,12 +137,12 @@ def test_outdated_version_change_is_ignored() -> None:
 
 def test_new_entry_kinds_wait_for_the_cluster_version(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(entry.SINCE, Kind.ALARM, NEW)
-    plain = PlainMember(newest=False)
+    plain = PlainMember()
     plain.member.machine.version.understood = (OLD, NEW)
     outcomes: list[errors.ApiError | None] = []
     plain.member.propose(Kind.ALARM, b"", lambda outcome: outcomes.append(outcome.error))
     assert [str(error) for error in outcomes] == [
-        "etcdserver: ALARM needs version 3.7.1, but the cluster is at 3.7.0: it is upgraded once every member runs "
+        f"etcdserver: ALARM needs version {NEW}, but the cluster is at {OLD}: it is upgraded once every member runs "
         "the newer build"
     ]
     VersionKeeper(plain.member).start()
@@ -152,11 +153,11 @@ def test_new_entry_kinds_wait_for_the_cluster_version(monkeypatch: pytest.Monkey
 
 
 def test_build_stops_before_an_unsupported_version_change() -> None:
-    machine = PlainMember(newest=False).member.machine
+    machine = PlainMember().member.machine
     machine.version.understood = (OLD,)
     before = machine.applied_index
     payload = encode_entry(Kind.CLUSTER_VERSION, 0, Step(OLD, NEW).encode())
-    with pytest.raises(EntryError, match=r"the cluster is at version 3\.7\.1, but this build has version 3\.7\.0"):
+    with pytest.raises(EntryError, match=f"the cluster is at version {NEW}, but this build has version {OLD}"):
         machine.apply(before + 1, 1, payload)
     assert machine.applied_index == before
     with pytest.raises(EntryError, match="unknown kind 63: upgrade this member"):
@@ -171,13 +172,13 @@ def test_downgrade_starts_immediately_and_ends_when_all_builds_are_older() -> No
     """etcd server/etcdserver/version/monitor.go: decideClusterVersion, CancelDowngradeIfNeeded."""
     cluster = cluster_of(*[(OLD, NEW)] * 3)
     assert versions(cluster) == {NEW}
-    assert downgrade(cluster, VALIDATE, "3.7") == "3.7.1"
-    assert downgrade(cluster, ENABLE, "3.7.0") == "3.7.1"
-    assert downgrade(cluster, ENABLE, "3.7.0") == refused(errors.InvalidDowngradeTargetVersion), "it has arrived there"
+    assert downgrade(cluster, VALIDATE, "3.7") == str(NEW)
+    assert downgrade(cluster, ENABLE, str(OLD)) == str(NEW)
+    assert downgrade(cluster, ENABLE, str(OLD)) == refused(errors.InvalidDowngradeTargetVersion), "it has arrived there"
     cluster.run(5.0)
     assert versions(cluster) == {OLD}
     status = cluster.leader.start(STATUS, StatusRequest()).answer
-    assert (status.downgradeInfo.enabled, status.downgradeInfo.targetVersion) == (True, "3.7")
+    assert (status.downgradeInfo.enabled, status.downgradeInfo.targetVersion) == (True, str(OLD))
     for peer in cluster.peers.values():
         assert cluster.leader.member.machine.version.target == OLD
         run_build(peer, OLD)
@@ -186,20 +187,33 @@ def test_downgrade_starts_immediately_and_ends_when_all_builds_are_older() -> No
     assert versions(cluster) == {OLD}
 
 
-@pytest.mark.parametrize(("asked", "reached"), [("3.7", NEW), ("3.7.1", NEW), ("3.7.0", OLD)])
+@pytest.mark.parametrize(("asked", "reached"), [("3.7", NEW), (str(NEW), NEW), (str(OLD), OLD)])
 def test_downgrade_goes_to_the_level_that_it_names_or_to_the_one_before(asked, reached) -> None:
-    cluster = cluster_of(*[(OLD, NEW, Version(3, 7, 2))] * 3)
-    assert downgrade(cluster, ENABLE, asked) == "3.7.2"
+    cluster = cluster_of(*[(OLD, NEW, NEW._replace(level=9))] * 3)
+    assert downgrade(cluster, ENABLE, asked) == "3.7.9"
     cluster.run(5.0)
     assert versions(cluster) == {reached}
 
 
+def test_lone_member_reports_a_downgrade_that_keeps_it_from_its_own_version() -> None:
+    plain, warned = PlainMember(), []
+    plain.member.host.warn = lambda event, **_: warned.append(event)
+    run_build(plain, OLD, NEW)
+    keeper = VersionKeeper(plain.member)
+    keeper.raise_alone(lambda _: None)
+    plain.settle()
+    assert (plain.machine.version.current, warned) == (NEW, [])
+    plain.call(DOWNGRADE, DowngradeRequest(action=ENABLE, version=str(OLD)))
+    keeper.raise_alone(lambda _: None)
+    assert warned == ["downgrade_pending"]
+
+
 def test_cancelled_downgrade_restores_the_version() -> None:
     cluster = cluster_of(*[(OLD, NEW)] * 3)
-    assert downgrade(cluster, ENABLE, "3.7") == "3.7.1"
+    assert downgrade(cluster, ENABLE, "3.7") == str(NEW)
     cluster.run(5.0)
     assert versions(cluster) == {OLD}
-    assert downgrade(cluster, CANCEL) == "3.7"
+    assert downgrade(cluster, CANCEL) == str(OLD)
     cluster.run(5.0)
     assert versions(cluster) == {NEW}
 
@@ -219,16 +233,16 @@ def test_a_downgrade_goes_one_version_down_and_no_further(version: str, error: t
     assert versions(cluster) == {NEWER}
     for action in (VALIDATE, ENABLE):
         assert downgrade(cluster, action, version) == refused(error)
-    assert downgrade(cluster, VALIDATE, "3.7.1") == "3.8"
+    assert downgrade(cluster, VALIDATE, str(NEW)) == "3.8"
 
 
 def test_oldest_version_cannot_be_downgraded() -> None:
-    plain = PlainMember(newest=False)
+    plain = PlainMember()
     for action in (VALIDATE, ENABLE):
         request = DowngradeRequest(action=action, version="3.6")
         assert plain.fails(DOWNGRADE, request) == refused(errors.InvalidDowngradeTargetVersion)
     assert plain.fails(DOWNGRADE, DowngradeRequest(action=9))[1] == errors.UnknownDowngradeAction.text
-    assert plain.call(DOWNGRADE, DowngradeRequest(action=CANCEL)).version == "3.7"
+    assert plain.call(DOWNGRADE, DowngradeRequest(action=CANCEL)).version == str(OLD)
 
 
 def test_a_second_downgrade_waits_for_the_first() -> None:

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.next_version import NEXT, OWN
 from tests.system.durability.nodes import settings
 from trimaran.hooks.loader import Plugins
 from trimaran.hooks.storage import StorageCorruptError
@@ -54,7 +55,7 @@ def test_malformed_greeting_is_refused(data: bytes) -> None:
         decode_greeting(data)
 
 
-AT = Version(3, 7, 1)
+AT = NEXT
 
 
 @pytest.mark.parametrize(
@@ -82,16 +83,16 @@ AT = Version(3, 7, 1)
         (Greeting(Purpose.MESSAGES, CLUSTER, 4, 1, AT), None, GreetingResult.REMOVED, "permanently removed"),
         (Greeting(Purpose.MESSAGES, CLUSTER, 2, 1, Version(3, 8)), None, GreetingResult.WELCOME, ""),
         (
-            Greeting(Purpose.MESSAGES, CLUSTER, 2, 1, Version(3, 7)),
+            Greeting(Purpose.MESSAGES, CLUSTER, 2, 1, OWN),
             None,
             GreetingResult.OUTDATED,
-            "the sender has version 3.7.0, but the cluster is at",
+            f"the sender has version {OWN}, but the cluster is at {NEXT}: start the newer build",
         ),
         (
-            Greeting(Purpose.SNAPSHOT, CLUSTER, 2, 1, Version(2, 9, 9)),
+            Greeting(Purpose.SNAPSHOT, CLUSTER, 2, 1, Version(3, 7, 5)),
             None,
             GreetingResult.OUTDATED,
-            "start the newer build",
+            "too old for a rolling upgrade: stop all members",
         ),
         (Greeting(Purpose.MEMBERS, 0, 0, 0), frozenset(), GreetingResult.WELCOME, ""),
     ],
@@ -109,7 +110,7 @@ def test_greeting_is_accepted_or_refused(
 # Joining.
 
 
-@pytest.mark.parametrize("applied", [None, 0, 7])
+@pytest.mark.parametrize("applied", [0, 7])
 def test_roster_round_trips(applied) -> None:
     roster = decode_roster(encode_roster(members(), VERSIONS[-1], applied))
     assert roster == Roster(CLUSTER, THREE, VERSIONS[-1], applied)
@@ -118,17 +119,16 @@ def test_roster_round_trips(applied) -> None:
 
 
 def test_roster_is_replaced_only_by_a_provably_newer_one_of_its_cluster():
-    unknown, empty, old, new = (Roster(CLUSTER, THREE, VERSIONS[-1], applied) for applied in (None, 0, 5, 6))
+    empty, old, new = (Roster(CLUSTER, THREE, VERSIONS[-1], applied) for applied in (0, 5, 6))
     foreign = Roster(CLUSTER + 1, THREE, VERSIONS[-1], 100)
-    assert newest_roster(empty, [unknown, new, foreign, old]) is new
+    assert newest_roster(empty, [new, foreign, old]) is new
     assert newest_roster(new, [old]) is new
-    assert newest_roster(unknown, [new]) is unknown
 
 
 def test_a_member_finds_itself_by_its_peer_urls() -> None:
     new = MemberInfo(9, "", ("http://m4:2380",))
     initial = {f"m{n}": [f"http://m{n}:2380"] for n in (1, 2, 3, 4)}
-    assert place_in(Roster(CLUSTER, [*THREE, new], VERSIONS[-1]), initial, "m4") == new
+    assert place_in(Roster(CLUSTER, [*THREE, new], VERSIONS[-1], 0), initial, "m4") == new
 
 
 @pytest.mark.parametrize(
@@ -147,7 +147,7 @@ def test_a_member_finds_itself_by_its_peer_urls() -> None:
 )
 def test_member_that_does_not_match_the_roster_gets_the_reason(initial: dict[str, list[str]], expected: str) -> None:
     with pytest.raises(ConfigError, match=expected):
-        place_in(Roster(CLUSTER, THREE, VERSIONS[-1]), initial, list(initial)[-1] if "m4" not in initial else "m4")
+        place_in(Roster(CLUSTER, THREE, VERSIONS[-1], 0), initial, list(initial)[-1] if "m4" not in initial else "m4")
 
 
 @pytest.mark.parametrize(
@@ -164,7 +164,7 @@ def test_a_build_that_does_not_understand_the_clusters_version_does_not_join(ver
     new = MemberInfo(9, "", ("http://m4:2380",))
     initial = {f"m{n}": [f"http://m{n}:2380"] for n in (1, 2, 3, 4)}
     with pytest.raises(ConfigError, match=expected):
-        place_in(Roster(CLUSTER, [*THREE, new], version), initial, "m4")
+        place_in(Roster(CLUSTER, [*THREE, new], version, 0), initial, "m4")
 
 
 # Identity.
@@ -246,14 +246,24 @@ def _alone_machine() -> Machine:
     [
         (AT, 7, None, False, GreetingResult.WELCOME),
         (AT, 8, None, False, GreetingResult.DATA_LOST),
-        (AT, 8, VERSIONS[0], False, GreetingResult.DATA_LOST),
-        (VERSIONS[0], 0, None, True, GreetingResult.OUTDATED),
+        (AT, 8, OWN, False, GreetingResult.DATA_LOST),
+        (OWN, 0, None, True, GreetingResult.OUTDATED),
         # A member that lags behind a downgrade must not stop the others, and needs their links to catch up.
-        (VERSIONS[0], 0, None, False, GreetingResult.REFUSED),
-        (VERSIONS[0], 0, VERSIONS[0], False, GreetingResult.WELCOME),
+        (OWN, 0, None, False, GreetingResult.REFUSED),
+        (OWN, 0, OWN, False, GreetingResult.WELCOME),
     ],
 )
 def test_greeting_is_checked_against_the_recorded_incarnation(version, incarnation, target, leads, verdict) -> None:
     cluster = members(THREE[0], THREE[1]._replace(incarnation=7))
     greeting = Greeting(Purpose.MESSAGES, CLUSTER, 2, 1, version, incarnation)
     assert check_greeting(greeting, None, 1, cluster, AT, target, leads=leads)[0] is verdict
+
+
+@pytest.mark.parametrize("target", [None, Version(3, 7, 5)])
+@pytest.mark.parametrize(("leads", "verdict"), [(True, GreetingResult.OUTDATED), (False, GreetingResult.REFUSED)])
+def test_build_below_the_floor_is_refused_even_in_its_own_cluster_but_stopped_only_by_a_leader(target, leads, verdict):
+    """Otherwise, one upgraded member would stop a healthy cluster."""
+    greeting = Greeting(Purpose.MESSAGES, CLUSTER, 2, 1, Version(3, 7, 5))
+    found, reason = check_greeting(greeting, None, 1, members(), greeting.version, target, leads=leads)
+    assert found is verdict
+    assert "stop all members, upgrade them, and start them again" in reason

@@ -7,11 +7,10 @@ import anyio
 import pytest
 
 import trimaran
-from tests.plugins.client.blocking.ends import until
 from trimaran import errors, recipes
 from trimaran.api import messages as pb
 from trimaran.api.expiring_put import EXPIRING_PUT
-from trimaran_client import JSON, Client, expiring
+from trimaran_client import JSON, Client
 from trimaran_client.backend import View
 
 pytestmark = pytest.mark.anyio
@@ -112,29 +111,15 @@ async def test_programs_own_view_sees_every_write(end):
     [partial(trimaran.open_node_blocking, storage="memory"), trimaran.open_store_blocking],
     ids=["node", "store"],
 )
-def test_blocking_client_follows_a_downgrade_and_an_upgrade(opening, tmp_path, monkeypatch):
-    def entries_of_three_writes(prefix):
+def test_blocking_client_writes_each_expiring_key_with_one_entry(opening, tmp_path, monkeypatch):
+    with opening(data_dir=tmp_path) as client, monkeypatch.context() as patch:
+        patch.setattr(client.inner, "_expiring", None)  # the calling thread must not need the async client
         before = client.maintenance.status().raft_index
-        client.put(prefix + "a", b"1", ttl_s=HOUR)
-        assert client.put_if_missing(prefix + "b", b"1", ttl_s=HOUR)
-        assert client.increment(prefix + "c", ttl_s=HOUR) == 1
-        assert [client.lease_time_to_live(kv.lease).granted_ttl_s for kv in client.get_prefix(prefix)] == [3600] * 3
-        return client.maintenance.status().raft_index - before
-
-    monkeypatch.setattr(expiring, "_FALLBACK_S", 0)
-    with opening(data_dir=tmp_path) as client:
-        until(lambda: client.maintenance.status().storage_version == "3.7.6")
-        with monkeypatch.context() as patch:
-            patch.setattr(client.inner, "_expiring", None)  # the calling thread must not need the async client
-            assert entries_of_three_writes("new/") == 3
-        client.maintenance.downgrade_enable("3.7.5")
-        until(lambda: client.maintenance.status().storage_version == "3.7.5")
-        assert entries_of_three_writes("old/") == 6
-        client.maintenance.downgrade_cancel()
-        until(lambda: client.maintenance.status().storage_version == "3.7.6")
-        before = client.maintenance.status().raft_index
-        client.typed(JSON).put("again", 1, ttl_s=HOUR)
-        assert client.maintenance.status().raft_index == before + 1
+        client.put("a", b"1", ttl_s=HOUR)
+        assert client.put_if_missing("b", b"1", ttl_s=HOUR)
+        assert client.increment("c", ttl_s=HOUR) == 1
+        assert [client.lease_time_to_live(kv.lease).granted_ttl_s for kv in client.get_prefix("")] == [3600] * 3
+        assert client.maintenance.status().raft_index == before + 3
 
 
 def test_invalid_ttls_are_refused():

@@ -3,11 +3,11 @@
 import pytest
 
 import trimaran
+from tests.next_version import NEXT, OWN, run_next_build
 from tests.system.cluster.harness import wait_for
 from trimaran.hooks.order import AwayError
 from trimaran.state import meta
 from trimaran.state.cluster_version import VERSION_KEY, decode_version
-from trimaran.state.version import VERSIONS
 from trimaran_parts.shared_log import core, downgrade
 
 pytestmark = pytest.mark.long
@@ -15,7 +15,7 @@ pytestmark = pytest.mark.long
 
 def test_storage_version_is_lowered_only_once_the_log_has_a_snapshot_at_that_version(postgres, monkeypatch):
     save, failures, saved = core.save_snapshot, [AwayError("the connection broke")], []
-    older, own = VERSIONS[-2:]
+    older, own = OWN, NEXT
 
     def fail_once(log, position, snapshot):
         if failures:
@@ -33,6 +33,8 @@ def test_storage_version_is_lowered_only_once_the_log_has_a_snapshot_at_that_ver
     monkeypatch.setattr(downgrade, "RETRY_S", 1.0)
     options = {"order.postgresql": {"dsn": postgres.dsn(), "schema": "downgraded"}}
     with trimaran.open_node_blocking(order="postgresql", plugin_options=options) as node:
+        run_next_build(node.inner.node.member)
+        reaches(own)
         for count in (1, 2):
             node.maintenance.downgrade_enable(str(older))
             reaches(older)

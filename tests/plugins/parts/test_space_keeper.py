@@ -11,7 +11,6 @@ import trio
 import trimaran
 from tests.servers import free_port
 from trimaran import errors
-from trimaran.member.waits import later
 from trimaran.runtime import node as runtime
 from trimaran.runtime.base.waiting import wait_for
 from trimaran_host.embedded.opening import client_of, make_config
@@ -271,23 +270,6 @@ async def test_store_recovers_although_the_tombstones_of_its_last_delete_fill_it
         async with client.lock("lock"):
             await client.put("k", VALUE * 15)
         assert (await idle(client)).used_bytes < QUOTA // 2
-
-
-async def test_downgrade_is_reported_until_it_is_cancelled_and_keeps_the_later_history(opened, caplog):
-    async with opened() as client:
-        await write_versions(client, 1_100)
-        dropped = (await idle(client)).store.compact_revision
-        await client.maintenance.downgrade_enable("3.7.5")
-        while (await client.maintenance.status()).storage_version != "3.7.5":
-            await wait_for(later(client.node.member, 0.0))
-        await write_versions(client, 400)
-    async with opened() as client:
-        await client.maintenance.downgrade_cancel()
-    async with opened() as client:
-        member = await idle(client)
-        assert member.store.compact_revision == dropped
-        assert member.machine.version.current == member.machine.version.own
-    assert caplog.text.count("downgrade_pending") == 1
 
 
 async def test_alarm_stays_if_the_setting_says_so(opened):

@@ -20,18 +20,12 @@ def value_at(cluster, name, key):
     return found.kvs[0].value if found.kvs else None
 
 
-def wait_for_version(cluster):
-    """A new cluster begins at 3.7.0, which cannot record why a member was removed."""
-    wait_for("the cluster version", lambda: events(cluster, "m1", "cluster_version"))
-
-
 def copy_of(folder, name, *flags):
     return trimaran(folder, f"--name={name}", FORCE, *flags)
 
 
 def test_members_that_are_removed_by_force_keep_their_later_writes_and_rejoin(tmp_path):
     with cluster_of(3, "--initial-cluster-state", "auto") as cluster:
-        wait_for_version(cluster)
         cluster.wait_applied(cluster.client("m1").put(b"early", b"v").header.revision)
         cluster.kill("m1")
         eventually("a write", lambda: cluster.client("m2").put(b"late", b"v"))
@@ -56,7 +50,6 @@ def test_members_that_are_removed_by_force_keep_their_later_writes_and_rejoin(tm
 
 def test_serving_member_that_is_removed_by_force_asks_its_supervisor_for_a_restart():
     with cluster_of(3, "--initial-cluster-state", "auto") as cluster:
-        wait_for_version(cluster)
         cluster.wait_applied(cluster.client("m1").put(b"k", b"v").header.revision)
         cluster.kill("m1", "m3")
         cluster.pause("m2")

@@ -11,7 +11,6 @@ from tests.plugins.parts.metrics.scraping import scrape
 from tests.system.cluster import hanging_disk
 from tests.system.cluster.harness import cluster_of, events, wait_for
 from tests.system.cluster.history import eventually
-from tests.system.soak.damage import wait_for_checksums
 
 pytestmark = [pytest.mark.long, pytest.mark.cluster]
 
@@ -22,7 +21,6 @@ def cluster():
         for member in made.members.values():
             hanging_disk.prepare(made, member)
         made.start()
-        wait_for_checksums(made)  # a new cluster writes its version, and no disk may hang during that
         yield made
 
 

@@ -12,7 +12,6 @@ import pytest
 from click.testing import CliRunner
 from cryptography import x509
 
-from tests.plugins.client.host.shared.hosts import until
 from tests.plugins.commands.composed import (
     DOCTOR,
     HEALTHY,
@@ -101,8 +100,6 @@ def test_application_continues_after_a_recovery_and_the_later_writes_can_be_read
         file.write_text('wal-dir = "{config_dir}/wal"\n' + file.read_text())
     with ThreadPoolExecutor() as pool, ExitStack() as stack:
         first, second, _ = opened(["m1", "m2", "m3"])
-        # A new cluster begins at 3.7.0, which cannot record why a member was removed.
-        until(lambda: "cluster_version" in (prod / "m1/data/trimaran.run/host.log").read_text())
         first.put("early", b"v")
         first.close()
         second.put("late", b"v")

@@ -15,7 +15,7 @@ from tests.seeds import fault_seed
 from tests.system.cluster.harness import cluster_of, events
 from tests.system.cluster.history import Load, eventually
 from tests.system.cluster.nemeses import SOME
-from tests.system.soak.damage import forget_repairs, overwrite, state_files, wait_for_checksums, wait_until_sound
+from tests.system.soak.damage import forget_repairs, overwrite, state_files, wait_until_sound
 from trimaran.api import messages as pb
 
 pytestmark = [pytest.mark.long, pytest.mark.cluster]
@@ -72,7 +72,6 @@ def test_damaged_member_gives_no_wrong_answer_and_loses_no_write():
         for name, flags in FLAGS.items():
             cluster.members[name].flags = flags
         cluster.start()
-        wait_for_checksums(cluster)
         for first in range(0, KEPT_KEYS, 100):
             kept |= write_kept(cluster.client("m1"), chance, range(first, first + 100))
         unrepaired = set()

@@ -12,7 +12,7 @@ from tests.servers import require_tool
 from tests.system.cluster.harness import cluster_of, events, wait_for
 from tests.system.cluster.history import eventually
 from tests.system.drills import confine
-from tests.system.soak.damage import state_files, wait_for_checksums, wait_until_sound
+from tests.system.soak.damage import state_files, wait_until_sound
 
 pytestmark = [pytest.mark.long, pytest.mark.cluster]
 GROUP = 61000
@@ -59,7 +59,6 @@ def test_members_serve_share_a_backup_and_repair_themselves(tmp_path):
     backup = backup_directory(tmp_path, GROUP, 0o2770)
     with cluster_of(3, start=False) as cluster:
         start(cluster, backup)
-        wait_for_checksums(cluster)
         eventually("a write", lambda: cluster.client("m1").put(b"k", b"paid-in-full"))
         archived(backup)
         first = cluster.wait_leader()

@@ -5,9 +5,7 @@ import resource
 import shutil
 from contextlib import contextmanager
 
-from tests.system.cluster.harness import events, wait_for
 from tests.system.cluster.history import eventually
-from trimaran.state.version import VERSIONS
 
 REPAIR_S = 60.0
 #: Room for the last lines of a member's own log, which the limit on file sizes covers too.
@@ -22,17 +20,6 @@ def state_files(data_dir):
 
 def log_files(data_dir):
     return sorted(path for pattern in ("log/*.seg", "log.db*", "log-*.mdb") for path in data_dir.glob(pattern))
-
-
-def wait_for_checksums(cluster):
-    """They are only required from the newest cluster version on."""
-    for name in cluster.names:
-        wait_for(
-            f"{name} has the newest cluster version",
-            lambda name=name: (
-                str(VERSIONS[-1]) in [each["version"] for each in events(cluster, name, "cluster_version")]
-            ),
-        )
 
 
 def overwrite(files, chance):

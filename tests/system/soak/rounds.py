@@ -5,7 +5,6 @@ from random import Random
 
 from tests.system.cluster.history import Load
 from tests.system.soak.combination import cluster_with, draw
-from tests.system.soak.damage import wait_for_checksums
 from tests.system.soak.operations import BALLAST, BALLAST_END, BALLAST_KEYS, OPERATIONS, abandon_lists, write_ballast
 from tests.system.soak.races import RACES, revoke_role_of_queued_writes
 from tests.system.soak.recipes import run_recipes
@@ -18,7 +17,6 @@ def run_round(seed, report):
     chance = Random(seed)
     with cluster_with(draw(seed)) as cluster:
         if cluster.database is None:
-            wait_for_checksums(cluster)
         old = write_ballast(cluster.client("m1"), b"o")
         cluster.wait_applied(write_ballast(cluster.client("m1"), b"n"))
         cluster.disconnect()

@@ -12,21 +12,20 @@ from typing import Final
 from trimaran.api.errors import ApiError
 from trimaran.member.member import Member
 from trimaran.member.parts.peer_rpc_codec import PeerMethod
-from trimaran.member.parts.peer_rpcs import Done, UnsupportedPeerRpc
+from trimaran.member.parts.peer_rpcs import Done
 
 COMPARE_S: Final = 60.0
-#: What a member without any of these plugins has, like every member of a release before them.
+#: What a member without any of these plugins has.
 DEFAULT_SUMMARY: Final = "authorization=rbac admission= observers="
 
 
 class Agreement:
-    """Compares `summary()` by a peer RPC. `of_older` stands for a member that does not know the RPC, if it is not None."""
+    """Compares `summary()` by a peer RPC."""
 
-    def __init__(self, member: Member, method: PeerMethod, summary: Callable[[], str], of_older: str | None) -> None:
+    def __init__(self, member: Member, method: PeerMethod, summary: Callable[[], str]) -> None:
         self._member = member
         self._method = method
         self._summary = summary
-        self._of_older = of_older
         #: By member, the two summaries that were logged.
         self._logged: dict[str, tuple[str, str]] = {}
         member.peer_rpcs.serve(method, self._asked)
@@ -49,8 +48,6 @@ class Agreement:
     def _responded(self, leader: int, response: bytes | ApiError) -> None:
         if not isinstance(response, ApiError):
             self._note(f"{leader:x}", response.decode(errors="replace"))
-        elif isinstance(response, UnsupportedPeerRpc) and self._of_older is not None:
-            self._note(f"{leader:x}", self._of_older)
 
     def _note(self, other: str, summary: str) -> None:
         own = self._summary()

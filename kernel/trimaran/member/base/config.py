@@ -46,7 +46,8 @@ class SharedSettings:
     keeps_history: bool = False
     #: `auto_disarm_nospace` was set to false, so even an embedded store leaves the alarm raised.
     keeps_alarm: bool = False
-    #: The member stands in for a program that may run an older release, so it upgrades nothing. No setting changes this.
+    #: The member stands in for a program that may run an older release, so it raises the version only to the floor.
+    #: No setting changes this.
     keeps_version: bool = False
     #: The member opens a closed store for commands, so it keeps its name and client URLs. No setting changes this.
     is_for_commands: bool = False

@@ -82,7 +82,7 @@ class MemberCore:
 
     def lease_deadline(self, left_s: float, *, may_be_lock: bool = True) -> Deadline:
         """The deadline to store for a lease that has this much time left. Only a lock needs the boot ID."""
-        boot_id = self.host.boot_id if may_be_lock else 0  # with an ID, a rollback to 0.6 would prolong a TTL
+        boot_id = self.host.boot_id if may_be_lock else 0
         boot_ms = boot_id * BOOT_SPAN_MS + ceil((self.host.boot_time() + left_s) * 1000)
         return Deadline(ceil((self.host.unix_time() + left_s) * 1000), boot_ms)
 

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 def record_incarnation(member: Member, incarnation: int, recorded: Callable[[], None]) -> None:
-    """Propose it whenever the membership lacks it and the cluster's version allows it. Runs as long as the member.
+    """Propose it whenever the membership lacks it. Runs as long as the member.
 
     Calls `recorded` when such an entry has been applied.
     """
@@ -22,7 +22,7 @@ def record_incarnation(member: Member, incarnation: int, recorded: Callable[[], 
 
     def check() -> None:
         own = member.machine.members.get(member.id)
-        if own is not None and not own.incarnation and member.machine.version.allows(Kind.INCARNATION):
+        if own is not None and not own.incarnation:
             member.propose(Kind.INCARNATION, body, ended)
         else:
             check_at_next_tick()

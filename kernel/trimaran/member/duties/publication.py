@@ -14,7 +14,8 @@ from trimaran.state.membership import MemberInfo
 class Publication:
     """Proposes the member's name and client URLs until the cluster has them.
 
-    `done` is called once they are applied here, `failed` with each error before the next attempt.
+    `done` is called once they are applied here, `failed` with each error before the next attempt. A node serves
+    only after that, and so never below the floor of cluster versions.
     """
 
     def __init__(
@@ -29,8 +30,14 @@ class Publication:
 
     def propose(self) -> None:
         """Call this again after a snapshot is installed: if it contains the entry, no outcome is ever reported."""
-        if not self._is_done:
-            self._member.propose(self._kind, self._body, self._ended)
+        member = self._member
+        if self._is_done:
+            return
+        if member.machine.version.is_below_floor and member.has_leader and member.stopped is None:
+            # The leader is about to raise it. VersionKeeper warns if it does not.
+            member.timers.call_after(0.0, self.propose)
+        else:
+            member.propose(self._kind, self._body, self._ended)
 
     def again(self) -> None:
         """The cluster has forgotten the member."""

@@ -3,6 +3,10 @@
 Owns when a step is proposed; state/cluster_version.py defines what it means. Members are asked by peer RPC, so the
 running build counts. Nothing is decided while a member that has ever started cannot be reached, and members are only
 asked if a decision is due.
+
+The step up to FLOOR is the exception: it asks nobody, because no other entry can be proposed before it. The greeting
+refuses a build below the floor, so a leader's election proves that a majority supports it. A shared log has no greeting;
+any older member that is still running there stops at the step.
 Source: etcd server/etcdserver/version/monitor.go (behaviour).
 """
 
@@ -17,7 +21,7 @@ from trimaran.api.errors import ApiError
 from trimaran.member.parts.peer_rpc_codec import PeerMethod
 from trimaran.state.cluster_version import Step, encode_version
 from trimaran.state.entry import Kind
-from trimaran.state.version import Version, parse_version
+from trimaran.state.version import FLOOR, FULL_STOP_ADVICE, Version, parse_version
 
 if TYPE_CHECKING:
     from trimaran.member.member import Member
@@ -25,6 +29,8 @@ if TYPE_CHECKING:
 
 #: Interval between two rounds of requests; etcd's monitorVersionInterval is 4 s.
 CHECK_INTERVAL_S = 1.0
+#: A leader of this release raises a cluster to the floor within a few ticks, so a follower warns after this time.
+_FLOOR_PATIENCE_S = 5.0
 
 
 class VersionKeeper:
@@ -36,6 +42,8 @@ class VersionKeeper:
         self._waiting: set[int] = set()
         self._proposed = False
         self._asked_at = -inf
+        #: When to warn that the leader leaves the cluster below the floor; None while it does not.
+        self._warns_at: float | None = None
         self._seen = member.machine.version.current
         #: Called when the cluster's version has changed, for logs.
         self.on_change: Callable[[Version], None] = lambda _version: None
@@ -47,7 +55,7 @@ class VersionKeeper:
     def raise_alone(self, done: Callable[[ApplyResult | None], None]) -> None:
         """For a lone leader: step to its own version without waiting for a tick, unless a downgrade is in progress."""
         version = self._member.machine.version
-        if version.target is not None:
+        if version.target is not None and version.target >= FLOOR:  # a lower one is about to be cancelled
             advice = "install the older release, or call maintenance.downgrade_cancel() to stay with this one"
             self._member.host.warn("downgrade_pending", target=str(version.target), next_step=advice)
         if version.target is None and version.current < version.own and not self._member.config.keeps_version:
@@ -65,9 +73,49 @@ class VersionKeeper:
         if version.current != self._seen:
             self._seen = version.current
             self.on_change(version.current)
-        if member.is_leader and not self._proposed and (version.target is not None or version.current < version.own):
-            self._ask_all()
+        if member.is_leader and not self._proposed:
+            self._lead()
+        self._warn_if_left_below_floor()
         self.start()
+
+    def _lead(self) -> None:
+        """Begin the change that is due, if any.
+
+        The two that restore the floor are ordinary entries, because the lowest version has no leader's requests. They are
+        harmless if they arrive late.
+        """
+        member = self._member
+        version = member.machine.version
+        if version.target is not None and version.target < FLOOR:
+            self._proposed = True
+            member.propose(Kind.DOWNGRADE, encode_version(None), partial(self._cancelled, version.target))
+        elif version.is_below_floor:
+            self._proposed = True
+            member.propose(Kind.CLUSTER_VERSION, Step(version.current, FLOOR).encode(), self._done)
+        elif version.target is not None or version.current < version.own:
+            self._ask_all()
+
+    def _cancelled(self, target: Version, outcome: ApplyResult) -> None:
+        self._done(outcome)
+        if outcome.error is None:
+            advice = "to go back to a release before 0.6, use 0.8 on all members first"
+            self._member.host.warn("downgrade_cancelled", target=str(target), next_step=advice)
+
+    def _warn_if_left_below_floor(self) -> None:
+        """A leader of an earlier release may keep the cluster there: during a downgrade, or while a member is down."""
+        member = self._member
+        version = member.machine.version
+        # A joining member has no version until it has received its first snapshot.
+        is_left = (
+            version.is_below_floor and member.has_leader and not member.is_leader and len(member.machine.members) > 0
+        )
+        if not is_left:
+            self._warns_at = None
+        elif self._warns_at is None:
+            self._warns_at = member.timers.now + _FLOOR_PATIENCE_S
+        elif member.timers.now >= self._warns_at:
+            self._warns_at = inf
+            member.host.warn("cluster_version_too_low", version=str(version.current), next_step=FULL_STOP_ADVICE)
 
     def _ask_all(self) -> None:
         """Ask all members; the last response triggers the decision. Does nothing while a round is open."""
@@ -105,6 +153,8 @@ class VersionKeeper:
         version = member.machine.version
         lowest, highest = min(self._responses.values()), max(self._responses.values())
         if version.target is not None:
+            if version.target < FLOOR:  # it was enabled during this round, and the next check cancels it
+                return
             if version.current > version.target:
                 self._propose(Kind.CLUSTER_VERSION, Step(version.current, version.target).encode())
             elif highest == version.target:

@@ -61,10 +61,11 @@ class ElapsedTime:
         if consensus is not None and own is not None and member.is_alone:
             logged_second = last_second(consensus.tail(0, consensus.last_index))
             had_network = config.has_network or bool(own.client_urls)
-            renewed_second = 0 if self._allows_deadlines() else config.closed_second
+            # Data from before deadlines records no renewal, so any lease may have been renewed until its close.
+            renewed_second = config.closed_second if member.machine.version.current < DEADLINES_SINCE else 0
             self._last_run = LastRun(logged_second, renewed_second, config.has_earlier_clients, had_network)
         # What held at the last `_review`.
-        self._is_alone = self._stores_deadlines = False
+        self._is_alone = False
         self._slept_s = self._booted_at = 0.0
         #: The leases whose stored deadline is outdated, and whether an entry is on its way.
         self._unsaved: dict[int, Lease] = {}
@@ -102,7 +103,7 @@ class ElapsedTime:
             self._woke(now)
         self._slept_s = slept_s
         has_jumped = abs(member.host.unix_time() - now - self._booted_at) > _TOLERANCE_S
-        if has_jumped or member.is_alone != self._is_alone or self._allows_deadlines() != self._stores_deadlines:
+        if has_jumped or member.is_alone != self._is_alone:
             self._review()
         self._overdue.tick()
         self._save()
@@ -120,9 +121,10 @@ class ElapsedTime:
                 self._unsaved[lease.id] = lease
 
     def _review(self) -> None:
-        """Look at every lease again, because the members, the cluster version or the time of day have changed. O(n)."""
+        """Look at every lease again, because the members or the time of day have changed. O(n)."""
         member, now = self._member, self._member.host.boot_time()
-        was_alone, self._is_alone, self._stores_deadlines = self._is_alone, member.is_alone, self._allows_deadlines()
+        was_alone = self._is_alone
+        self._is_alone = member.is_alone
         self._booted_at = member.host.unix_time() - now
         if not self._is_alone:
             self._overdue.clear()
@@ -169,11 +171,8 @@ class ElapsedTime:
 
     # -- stored deadlines
 
-    def _allows_deadlines(self) -> bool:
-        return self._member.machine.version.current >= DEADLINES_SINCE
-
     def _deadline(self, lease: Lease) -> Deadline | None:
-        if not (self._tracks(lease) and self._allows_deadlines()):
+        if not self._tracks(lease):
             return None
         deadline = self._member.lease_deadline(
             lease.ends_at - self._member.host.boot_time(), may_be_lock=lease.may_be_lock
@@ -198,8 +197,6 @@ class ElapsedTime:
         return Checkpoint(lease.id, max(1, min(ceil(self.left_s(lease)), lease.remaining or lease.ttl)))
 
     def _save(self) -> None:
-        if not self._allows_deadlines():
-            self._unsaved = {}
         if self._is_saving or not self._unsaved:
             return
         leases = [self._unsaved.pop(each) for each in list(islice(self._unsaved, CHECKPOINTS_PER_TICK))]
@@ -208,9 +205,8 @@ class ElapsedTime:
 
     def save_all(self, done: Callable[[ApplyResult], None]) -> None:
         """Store every outdated deadline now, for a process that may not live until the next tick."""
-        if self._allows_deadlines() != self._stores_deadlines:
-            self._review()
-        leases, self._unsaved = list(self._unsaved.values()) if self._stores_deadlines else [], {}
+        leases = list(self._unsaved.values())
+        self._unsaved = {}
         self._propose(leases, done)
 
     def _propose(self, leases: list[Lease], done: Callable[[ApplyResult], None]) -> None:
@@ -241,7 +237,7 @@ class ElapsedTime:
     def final_checkpoints(self) -> list[Checkpoint]:
         """What to save before a planned stop. A store that is opened every minute must not rewrite all its leases each time."""
         timers = self.timers
-        if not (timers.primary and self._is_alone and self._allows_deadlines()):
+        if not (timers.primary and self._is_alone):
             return self.with_deadlines(timers.checkpoint_all(self._requests.next_sequence))
         leases = timers.lessor.all()
         return self.with_deadlines([self._checkpoint(lease) for lease in leases if self._needs_checkpoint(lease)])

@@ -9,21 +9,18 @@ Invariant: the requests of a term take effect in that term and in the order in w
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from math import inf
 
 from trimaran.member.base.core import MemberCore
 from trimaran.member.parts.proposals import Proposals
-from trimaran.order import Entry
 from trimaran.state.auth import MEMBER
 from trimaran.state.entry import Kind, encode_leader_only, first_sequence
-from trimaran.state.leases import GENERATIONS_SINCE, changed_by
 from trimaran.state.machine import ApplyResult
 
 
 class LeaderRequests:
-    def __init__(self, member: MemberCore, proposals: Proposals, unapplied: Callable[[], Sequence[Entry]]) -> None:
-        self._unapplied = unapplied
+    def __init__(self, member: MemberCore, proposals: Proposals) -> None:
         self._proposals = proposals
         self.member = member
         # The term and sequence number of the last request.
@@ -32,33 +29,22 @@ class LeaderRequests:
         self._settle_again_at = -inf
 
     @property
-    def fenced(self) -> bool:
-        """Whether the cluster's version knows such entries. Until then, the requests are logged as ordinary ones."""
-        return self.member.machine.version.allows(Kind.LEADER_ONLY)
-
-    @property
     def next_sequence(self) -> int:
         machine = self.member.machine
         return max(self._sequence + 1, machine.leader_sequence + 1, first_sequence(machine.applied_index))
 
-    def unsafe_leases(self) -> set[int]:
-        """Until leases have generations: those whose IDs may belong to new leases when a request is applied."""
-        machine = self.member.machine
-        return set() if machine.version.current >= GENERATIONS_SINCE else changed_by(self._unapplied(), machine.lessor)
-
     def propose(self, kind: Kind, body: bytes, done: Callable[[ApplyResult], None]) -> None:
         """Like `Member.propose`, for a leader. The outcome of a request that came too late is LeaderChanged."""
-        member = self.member
-        if self.fenced:
-            self._term, self._sequence = member.order.term, self.next_sequence
-            kind, body = Kind.LEADER_ONLY, encode_leader_only(self._term, self._sequence, kind, body)
-        self._proposals.add(kind, body, done, 0, MEMBER, b"")
+        self._term = self.member.order.term
+        self._sequence = self.next_sequence
+        fenced = encode_leader_only(self._term, self._sequence, kind, body)
+        self._proposals.add(Kind.LEADER_ONLY, fenced, done, 0, MEMBER, b"")
 
     @property
     def settled(self) -> bool:
         """Whether none of this member's earlier requests can still take effect."""
         member = self.member
-        return self._term != member.order.term or self._sequence <= member.machine.leader_sequence or not self.fenced
+        return self._term != member.order.term or self._sequence <= member.machine.leader_sequence
 
     def settle(self) -> None:
         """Supersede the outstanding requests with one that has no effect. Call it at every tick, as that may be lost too.

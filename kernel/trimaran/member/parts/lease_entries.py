@@ -22,8 +22,6 @@ def expiry_entries(requests: LeaderRequests, expired: list[int]) -> list[bytes]:
     """The bodies of the LEASE_EXPIRE entries for these leases. The caller must propose them immediately."""
     member = requests.member
     lessor = member.machine.lessor
-    if expired and (unsafe := requests.unsafe_leases()):
-        expired = [lease for lease in expired if lease not in unsafe]
     member.metrics.leases_expired += len(expired)
     small = [lease for lease in expired if lessor.key_count(lease) <= _SHARED_ENTRY_KEYS_MAX]
     large = [[lease] for lease in expired if lessor.key_count(lease) > _SHARED_ENTRY_KEYS_MAX]
@@ -39,8 +37,6 @@ def propose_checkpoints(
     requests: LeaderRequests, checkpoints: list[Checkpoint], done: Callable[[ApplyResult], None] = ignore_outcome
 ) -> None:
     """Calls `done` with the outcome of the last entry, or immediately if there is none."""
-    if checkpoints and (unsafe := requests.unsafe_leases()):
-        checkpoints = [each for each in checkpoints if each.lease not in unsafe]
     if not checkpoints:
         done(ApplyResult(requests.member.store.revision, b"", None))
     for start in range(0, len(checkpoints), CHECKPOINTS_PER_TICK):

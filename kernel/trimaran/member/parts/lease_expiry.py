@@ -2,8 +2,6 @@
 
 A lease whose time is over is not revoked immediately. The leader first confirms that it could have served a renewal, and asks
 every connected member for the renewals that wait there. So a renewal that has reached any of them in time counts.
-Checkpoints are saved only where the cluster's version can reject a stale one (leader_requests.py). Without them, a
-lease gets its whole TTL again from a new leader.
 Source: etcd server/lease/lessor.go, server/etcdserver/server.go (revokeExpiredLeases; behaviour).
 """
 
@@ -71,9 +69,12 @@ class LeaseExpiry:
         """Let a leader start the lease timers as soon as that is safe. Returns whether they are running.
 
         It is safe once no older checkpoint or expiry can still take effect: neither one of an earlier term, nor its own
-        from before it lost contact with a shared log.
+        from before it lost contact with a shared log. And the cluster must have reached the floor, so that they can be
+        proposed.
         """
         member, timers = self._member, self.timers
+        if member.machine.version.is_below_floor:
+            return False
         if not timers.primary and member.machine.applied_term == member.order.term and self.requests.settled:
             # Each lease gets an extra election timeout: its client could not renew it during the election.
             timers.promote(member.config.election_s, member.last_term_s)
@@ -94,7 +95,7 @@ class LeaseExpiry:
         self._has_moved = False
         if self._inquiry is None and timers.has_expired():
             run(self._inquire())
-        if requests.fenced and (checkpoints := self.elapsed.due_checkpoints()):
+        if checkpoints := self.elapsed.due_checkpoints():
             propose_checkpoints(requests, checkpoints)
 
     def _inquire(self) -> Steps:
@@ -118,7 +119,7 @@ class LeaseExpiry:
         waiting_for = {member.id, *peers}
 
         def heard(peer: int, response: bytes | ApiError | None) -> None:
-            if isinstance(response, bytes):  # an older release refuses the call, after it has forwarded its renewals
+            if isinstance(response, bytes):
                 self.timers.spare(decode_numbers(response))
             waiting_for.discard(peer)
             if not waiting_for:
@@ -152,5 +153,5 @@ def expire_leases(requests: LeaderRequests, expired: list[int], done: Callable[[
 def checkpoint_leases(leases: LeaseExpiry, done: Callable[[ApplyResult], None]) -> None:
     """Save the remaining time of every lease before a planned stop. Calls `done` with the outcome of the last entry."""
     requests = leases.requests
-    saves = requests.member.is_leader and requests.fenced
-    propose_checkpoints(requests, leases.elapsed.final_checkpoints() if saves else [], done)
+    checkpoints = leases.elapsed.final_checkpoints() if requests.member.is_leader else []
+    propose_checkpoints(requests, checkpoints, done)

@@ -23,7 +23,7 @@ _HEAD: Final = Struct(">BBQQQ")  # type, method, receiver, sender, number
 class PeerMethod(IntEnum):
     """The RPCs between members, commented as request -> response. The numbers are in the protocol and never change."""
 
-    LEASE_RENEW = 1  # lease ids (one before version 3.7.4) -> the remaining seconds of each; 0: no such lease
+    LEASE_RENEW = 1  # lease ids -> the remaining seconds of each; 0: no such lease
     LEASE_TIME_TO_LIVE = 2  # LeaseTimeToLiveRequest -> LeaseTimeToLiveResponse without its header
     MEMBER_CHANGE = 3  # an encoded MemberChange -> index up to which the leader has applied, inclusive
     HASH_KV = 4  # revision, signed 64 bits -> HashKVResponse without its header

@@ -28,6 +28,7 @@ from trimaran.state.auth import MEMBER, Who
 from trimaran.state.entry import SINCE, Kind, encode_entry
 from trimaran.state.machine import ApplyResult
 from trimaran.state.times import SKEW_MAX_S
+from trimaran.state.version import FLOOR
 
 #: Proposals that may wait concurrently. Further ones get "too many requests", as in etcd when it is 5,000 entries
 #: behind. Small ones of a connection without a queue are accepted up to twice this limit and the next.
@@ -326,10 +327,8 @@ class Proposals:
         member.host.wake()
 
     def _read_clock(self) -> int:
-        """The time for an entry; 0 if the cluster's version has no times."""
+        """The time for an entry."""
         member = self._member
-        if not member.machine.version.is_timed:
-            return 0
         second, last = member.host.unix_time_s(), member.machine.times.last
         if second < last - SKEW_MAX_S and member.timers.now >= self._next_warning_at:
             self._next_warning_at = member.timers.now + _WARNING_INTERVAL_S
@@ -345,8 +344,11 @@ class Proposals:
         error = member.refusal(Use.OWN_WRITE if source is None else Use.WRITE)
         if error is not None:
             return error
-        if kind in SINCE and not member.machine.version.allows(kind):
-            return errors.not_before(kind.name, str(SINCE[kind]), str(member.machine.version.current))
+        version = member.machine.version
+        if version.is_below_floor and kind not in (Kind.CLUSTER_VERSION, Kind.DOWNGRADE):
+            return errors.below_floor(str(version.current), str(FLOOR))
+        if kind in SINCE and not version.allows(kind):
+            return errors.not_before(kind.name, str(SINCE[kind]), str(version.current))
         is_full = len(self.pending) + self.queued >= PROPOSALS_MAX or self.pending_bytes >= PROPOSAL_BYTES_MAX
         if is_full and not self._is_modest(source, cost):
             return errors.RequestTooManyRequests()

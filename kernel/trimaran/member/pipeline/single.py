@@ -19,7 +19,6 @@ from trimaran.member.pipeline.admission import Admission
 from trimaran.member.pipeline.call import ServedCall
 from trimaran.member.pipeline.own_lease import choose_lease
 from trimaran.member.pipeline.stages import Incoming, Stage
-from trimaran.state.auth import MEMBER_AT_SINCE
 from trimaran.state.entry import Kind
 from trimaran.state.lease_condition import LeaseCondition
 from trimaran.state.leases import digest
@@ -78,8 +77,7 @@ class SingleRequest(Incoming):
         call = self.call
         record = call.record
         call.authorized(ruling.who)
-        is_conditional = ruling.auth_revision > 0 and call.member.machine.version.current >= MEMBER_AT_SINCE
-        call.auth_revision = ruling.auth_revision if is_conditional and call.needs.is_write else 0
+        call.auth_revision = ruling.auth_revision if ruling.auth_revision > 0 and call.needs.is_write else 0
         if record is not None:
             record.decided(ruling.plugin, ruling.reason)
             record.details = details_of(call, is_allowed=True)
@@ -91,12 +89,12 @@ class SingleRequest(Incoming):
     def _set_condition(self, ruling: Ruling) -> None:
         """Apply cannot ask plugins about keys that are attached to the request's leases meanwhile."""
         call = self.call
-        version, condition = call.member.machine.version, ruling.condition
+        condition = ruling.condition
         call.wrap = None
         if call.needs.revokes:
-            if self._asks_plugins and version.allows(Kind.LEASE_REVOKE_IF):
+            if self._asks_plugins:
                 call.wrap = partial(_revoke_if, digest(list(ruling.lease_keys[0])))
-        elif condition is not None and version.allows(Kind.IF_LEASE_KEYS):
+        elif condition is not None:
             call.wrap = partial(_conditional, condition)
 
     def to_admit(self) -> Request | None:

@@ -13,7 +13,6 @@ from trimaran.member.base.steps import Resume, Running, Steps, Wait
 from trimaran.member.member import LONG_READS_MAX, Member
 from trimaran.member.pipeline.call import ServedCall
 from trimaran.mvcc.values import ValueRead
-from trimaran.state.entry import SINCE, Kind
 
 _TOO_LARGE: Final = "trimaran: the responses in progress need over half of the member's memory; read the keys in pages"
 
@@ -194,11 +193,3 @@ class _CallSteps:
         finally:
             if self._opened is not None:
                 self._opened.forget()
-
-
-def require_version(member: Member, kind: Kind, rpc: str) -> None:
-    """The status is that of a server without the RPC, so that clients fall back in the same way."""
-    version = member.machine.version
-    if not version.allows(kind):
-        reason = errors.not_before(rpc, str(SINCE[kind]), str(version.current))
-        raise errors.StatusError(errors.StatusCode.UNIMPLEMENTED, reason.text, retry_safe=True)

@@ -33,7 +33,7 @@ from trimaran.member.parts.peer_rpc_codec import PeerMethod
 from trimaran.member.parts.replication import CHANGING_MEMBERS
 from trimaran.member.pipeline.call import ServedCall
 from trimaran.member.pipeline.pipeline import Handler
-from trimaran.member.services.base import require_version, run_for, when_current
+from trimaran.member.services.base import run_for, when_current
 from trimaran.member.waits import called_at_leader, later, serve_peers
 from trimaran.order import (
     ConfChange,
@@ -134,7 +134,7 @@ class ClusterService:
         self._propose(call, Kind.MEMBER_UPDATE, decided.SerializeToString())
 
     def ban(self, call: ServedCall, request: BanRequest) -> None:
-        require_version(self._changeable(), Kind.BAN, "Members/Ban")
+        self._changeable()
         self._propose(call, Kind.BAN, request.SerializeToString())
 
     def _propose(self, call: ServedCall, kind: Kind, body: bytes) -> None:

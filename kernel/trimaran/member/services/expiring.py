@@ -11,7 +11,6 @@ from trimaran.api.expiring_put import ExpiringPutFields
 from trimaran.member.member import Member
 from trimaran.member.pipeline.call import ServedCall
 from trimaran.member.pipeline.own_lease import choose_lease
-from trimaran.member.services.base import require_version
 from trimaran.state.cost import expiring_put_cost
 from trimaran.state.entry import Kind
 from trimaran.state.expiring_entry import expiring_head
@@ -30,7 +29,6 @@ class ExpiringService:
 
     def put(self, call: ServedCall, request: ExpiringPutFields) -> None:
         member = self._member
-        require_version(self._member, Kind.EXPIRING_PUT, "Expiring/Put")
         if request.ttl_s > MAX_TTL_S:
             raise errors.LeaseTTLTooLarge
         choose_lease(member, request)

@@ -25,12 +25,9 @@ from trimaran.member.parts.peer_rpc_codec import PeerMethod, decode_numbers, enc
 from trimaran.member.waits import ask_any_leader, current, later, serve_peers
 from trimaran.state.entry import Kind
 from trimaran.state.leases import Checkpoint, changed_by, checkpoint_request
-from trimaran.state.version import Version
 
 #: Leases in one peer RPC.
 BATCH_LEASES_MAX: Final = 10_000
-#: From this cluster version on, every member accepts batches.
-_BATCHES_SINCE: Final = Version(3, 7, 4)
 #: In place of a TTL: the renewal has to wait for the log.
 _NEEDS_LOG: Final = -1
 
@@ -60,13 +57,10 @@ class Renewals:
 
     def _flush(self) -> None:
         new, self._new = self._new, {}
-        if self._member.machine.version.current >= _BATCHES_SINCE:
-            method, size = PeerMethod.LEASE_RENEW_PROMPTLY, BATCH_LEASES_MAX
-        else:
-            method, size = PeerMethod.LEASE_RENEW, 1
         leases = list(new)
-        for first in range(0, len(leases), size):
-            run(self._ask(method, {lease: new[lease] for lease in leases[first : first + size]}))
+        for first in range(0, len(leases), BATCH_LEASES_MAX):
+            batch = {lease: new[lease] for lease in leases[first : first + BATCH_LEASES_MAX]}
+            run(self._ask(PeerMethod.LEASE_RENEW_PROMPTLY, batch))
 
     def _ask(self, method: PeerMethod, batch: Batch) -> Steps:
         self._serial += 1

@@ -37,9 +37,9 @@ class Roster(NamedTuple):
     cluster: int
     members: Sequence[MemberInfo]
     version: Version
-    #: The sender's applied index. Releases before 0.6.1 do not send it.
-    applied: int | None = None
-    #: The sender's leader; 0 if it has none, or runs a release before 0.7.
+    #: The sender's applied index.
+    applied: int
+    #: The sender's leader; 0 if it has none.
     leader: int = 0
 
 
@@ -50,10 +50,10 @@ class Place(NamedTuple):
     roster: Roster
 
 
-def encode_roster(members: Membership, version: Version, applied: int | None = None, leader: int = 0) -> bytes:
+def encode_roster(members: Membership, version: Version, applied: int, leader: int = 0) -> bytes:
     listed = pb.MemberListResponse(members=[member.whole() for member in members.all()])
-    if applied is not None:
-        listed.header.revision, listed.header.member_id = applied, leader  # earlier releases ignore the header
+    listed.header.revision = applied
+    listed.header.member_id = leader
     return _CLUSTER.pack(members.cluster_id, *version) + listed.SerializeToString()
 
 
@@ -64,17 +64,14 @@ def decode_roster(data: bytes) -> Roster:
         listed = pb.MemberListResponse.FromString(data[_CLUSTER.size :])
     except (error, DecodeError) as exc:
         raise ValueError(f"a roster of {len(data)} bytes cannot be decoded: {exc}") from exc
-    applied = listed.header.revision if listed.HasField("header") else None
     members = [member_info(member) for member in listed.members]
-    return Roster(cluster, members, Version(*version), applied, listed.header.member_id)
+    return Roster(cluster, members, Version(*version), listed.header.revision, listed.header.member_id)
 
 
 def newest_roster(known: Roster, others: Sequence[Roster]) -> Roster:
     """`known`, unless another roster of its cluster is provably newer."""
-    if known.applied is None:
-        return known
     comparable = [each for each in others if each.cluster == known.cluster]
-    return max([known, *comparable], key=lambda each: each.applied or 0)
+    return max([known, *comparable], key=lambda each: each.applied)
 
 
 async def ask_members(peers: Peers, urls: Sequence[str], log: Logger) -> Roster | None:
@@ -129,7 +126,7 @@ async def find_place(config: NodeConfig, peers: Peers, log: Logger) -> Place:
         try:
             return await _unused_place(roster, initial, config.name)
         except ConfigError as mismatch:
-            if retries == _MISMATCH_RETRIES or roster.applied is None:  # no roster replaces one without an index
+            if retries == _MISMATCH_RETRIES:
                 raise
             log.info("join_delayed", reason=str(mismatch))
         retries += 1

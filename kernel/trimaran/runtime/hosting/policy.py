@@ -159,8 +159,8 @@ class Policies:
         pipeline = Pipeline(member, auth, plugins, self.system.monotonic)
         self._chain = pipeline.access.chain
         self._agreements = [
-            Agreement(member, PeerMethod.POLICY, lambda: self.summary, DEFAULT_SUMMARY),
-            Agreement(member, PeerMethod.POLICY_RULES, self._rules_summary, None),
+            Agreement(member, PeerMethod.POLICY, lambda: self.summary),
+            Agreement(member, PeerMethod.POLICY_RULES, self._rules_summary),
         ]
         return pipeline
 

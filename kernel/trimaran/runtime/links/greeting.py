@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 from trimaran.hooks.transport import LinkError
 from trimaran.state.membership import Membership
-from trimaran.state.version import VERSIONS, Version
+from trimaran.state.version import FLOOR, FULL_STOP_ADVICE, VERSIONS, Version
 
 #: First byte of a greeting. It is increased when members of two versions cannot communicate.
 PROTOCOL_VERSION = 1
@@ -152,13 +152,15 @@ def check_greeting(
         return GreetingResult.REFUSED, f"the sender claims to be member {greeting.sender:x}"
     if proved is not None and greeting.sender not in proved:
         return GreetingResult.REFUSED, f"the sender claims to be member {greeting.sender:x}, without proof"
+    outdated = GreetingResult.OUTDATED if leads else GreetingResult.REFUSED
+    if greeting.version < FLOOR:
+        reason = f"the sender has version {greeting.version}, which is too old for a rolling upgrade"
+        return outdated, f"{reason}: {FULL_STOP_ADVICE}"
     if greeting.version < version:
         if target is not None and greeting.version >= target:
             return GreetingResult.WELCOME, ""  # this member may need the link to learn of the downgrade's next step
-        return (
-            GreetingResult.OUTDATED if leads else GreetingResult.REFUSED,
-            f"the sender has version {greeting.version}, but the cluster is at {version}: start the newer build",
-        )
+        reason = f"the sender has version {greeting.version}, but the cluster is at {version}"
+        return outdated, f"{reason}: start the newer build"
     if members.is_other_incarnation(greeting.sender, greeting.incarnation):
         return (
             GreetingResult.DATA_LOST,

@@ -2,7 +2,7 @@
 
 A member reports its applied index with each PONG. Those entries are committed and on its disk, so its log never again
 ends before that index. When it dials, the response to its greeting has the highest index that it has reported, and it
-compares that with its own log. Older releases ignore both. The record is in memory, and ends with the process.
+compares that with its own log. The record is in memory, and ends with the process.
 """
 
 from __future__ import annotations

@@ -19,7 +19,6 @@ from trimaran.member.parts.peer_rpc_codec import PeerMethod
 from trimaran.member.services.cluster import Reconfiguration
 from trimaran.member.waits import called_at_leader, serve_peers
 from trimaran.runtime.cluster.join import encode_roster
-from trimaran.state.entry import Kind
 from trimaran.state.membership import ChangeKind, MemberChange, MemberInfo, member_id
 from trimaran_parts.autojoin.protocol import JoinRequest, JoinResponse, Standing
 
@@ -73,7 +72,7 @@ class Admission:
             return JoinResponse(Standing.RUNNING, f"a member with this name or address is running: {own.id:x}")
         if own is not None and self._has_no_history():
             return JoinResponse(Standing.EMPTY, cluster=member.cluster_id)
-        if self._is_banned(request.name):
+        if self._member.machine.members.is_banned(request.name):
             return JoinResponse(Standing.RUNNING, _BANNED)
         for each in members.all():
             # A member from `member add` may count as a voter already, so no leader can be elected without it.
@@ -97,11 +96,6 @@ class Admission:
         own = self._member.machine.members.get(self._member.id)
         is_founding = own is not None and not _is_same(own, request) and self._has_no_history()
         return JoinResponse(Standing.UNSURE if is_founding else Standing.RUNNING, reason)
-
-    def _is_banned(self, name: str) -> bool:
-        """Whether the name is banned. After a downgrade, a ban could not be lifted, so it does not apply."""
-        machine = self._member.machine
-        return machine.version.allows(Kind.BAN) and machine.members.is_banned(name)
 
     def _has_no_history(self) -> bool:
         """Whether this member has no entries, writes or term (in which the newcomer may have voted).
@@ -133,7 +127,7 @@ class Admission:
             urls,
             policy=PROMOTION if request.promote else MANUAL,
         )
-        if new.id not in members and not self._is_banned(new.name):
+        if new.id not in members and not self._member.machine.members.is_banned(new.name):
             if request.name in self._admitting:  # until that ends, the name may seem to be free
                 raise ApiError("a member with this name is being admitted")
             self._admitting.add(request.name)
@@ -143,7 +137,7 @@ class Admission:
                 yield from self._change("member_admitted", ChangeKind.ADD_LEARNER, new)
             finally:
                 self._admitting.remove(request.name)
-        if self._is_banned(new.name):  # the ban may have overtaken the addition
+        if self._member.machine.members.is_banned(new.name):  # the ban may have overtaken the addition
             if new.id in members:
                 yield from self._change("banned_member_removed", ChangeKind.REMOVE, new)
             raise ApiError(_BANNED)

@@ -41,7 +41,7 @@ from trimaran.order import Consensus
 from trimaran.state.cluster_version import encode_version
 from trimaran.state.entry import Kind
 from trimaran.state.machine import ApplyResult
-from trimaran.state.version import Version, parse_version
+from trimaran.state.version import FLOOR, Version, parse_version
 from trimaran_parts.maintenance.keys import KeyService
 from trimaran_parts.maintenance.snapshots import SnapshotStreams
 from trimaran_parts.maintenance.store_port import StorePort
@@ -244,12 +244,9 @@ class MaintenanceService:
         """
         version = self._member.machine.version
         below = version.below
-        if (
-            below is None
-            or target[:2] != below[:2]
-            or target > below
-            or (has_level and target not in version.understood)
-        ):
+        if below is None or target[:2] != below[:2] or target > below:
+            raise errors.InvalidDowngradeTargetVersion
+        if has_level and (target < FLOOR or target not in version.understood):
             raise errors.InvalidDowngradeTargetVersion
         if version.target is not None:
             raise errors.DowngradeInProcess

@@ -18,7 +18,7 @@ from trimaran.api.call import Access, OnLearners
 from trimaran.api.errors import ApiError
 from trimaran.api.rpc_spec import RpcSpec
 from trimaran.member.parts.peer_rpc_codec import PeerMethod
-from trimaran.member.parts.peer_rpcs import Done, UnsupportedPeerRpc
+from trimaran.member.parts.peer_rpcs import Done
 from trimaran.member.pipeline.call import ServedCall
 from trimaran.member.pipeline.pipeline import Pipeline
 from trimaran_parts.maintenance.store_port import StorePort
@@ -148,5 +148,5 @@ class KeyService:
             self._ask(peer, PeerMethod.KEYS, partial(self._repeat_on_failure, peer))
 
     def _repeat_on_failure(self, peer: int, response: bytes | ApiError) -> None:
-        if isinstance(response, ApiError) and not isinstance(response, UnsupportedPeerRpc):
+        if isinstance(response, ApiError):
             self._asked.pop(peer, None)

@@ -9,7 +9,6 @@ from trimaran.api.errors import StatusCode, StatusError
 from trimaran.api.messages import TimesRequest, TimesResponse
 from trimaran.member.pipeline.call import ServedCall
 from trimaran.member.services.base import reply_now, when_current
-from trimaran.state.entry import Kind
 
 TIMES_PATH: Final = "/trimaran.History/Times"
 #: A request is answered in one step.
@@ -27,18 +26,16 @@ def _reply(call: ServedCall, request: TimesRequest) -> None:
     member = call.member
     store, recorded = member.store, member.machine.times
     readable = range(max(store.compact_revision, 1), store.revision + 1)
-    response = TimesResponse(now=member.host.unix_time_s(), oldest_revision=readable.start)
-    response.recording = member.machine.version.allows(Kind.TIMED)
-    known = readable if response.recording else range(0)
-    response.seconds.extend([(recorded.second_of(each) or 0) if each in known else 0 for each in request.revisions])
-    if response.recording:
-        found = (recorded.revision_at(request.second, store.revision) or 0) if request.second > 0 else 0
-        candidates = recorded.candidates(request.second, store.revision, response.now) if request.second > 0 else None
-        if candidates is not None and candidates[1] in known:
+    response = TimesResponse(now=member.host.unix_time_s(), oldest_revision=readable.start, recording=True)
+    response.seconds.extend([(recorded.second_of(each) or 0) if each in readable else 0 for each in request.revisions])
+    if request.second > 0:
+        found = recorded.revision_at(request.second, store.revision) or 0
+        candidates = recorded.candidates(request.second, store.revision, response.now)
+        if candidates is not None and candidates[1] in readable:
             raise _ambiguous(*candidates, found)
-        response.revision = found if found in known else 0
-        response.oldest_second = recorded.oldest_second(store.compact_revision) or 0
-        response.newest_second = recorded.last
+        response.revision = found if found in readable else 0
+    response.oldest_second = recorded.oldest_second(store.compact_revision) or 0
+    response.newest_second = recorded.last
     reply_now(call, response)
 
 

@@ -19,6 +19,7 @@ from weakref import WeakKeyDictionary
 from trimaran.api import errors
 from trimaran.api.errors import ApiError
 from trimaran.api.messages import AlarmRequest, AlarmType, HashKVResponse
+from trimaran.backoff import Backoff
 from trimaran.member.base.condition import Use
 from trimaran.member.base.steps import Future, Resume, Steps, Wait, run
 from trimaran.member.base.timers import Timer
@@ -32,8 +33,8 @@ from trimaran.runtime.storage.repair_files import OUTVOTED
 from trimaran.state.entry import Kind
 from trimaran.state.mark import Mark
 from trimaran_parts.upkeep.schedule import Schedule, once_led
-from trimaran_parts.upkeep.verdict import READABLE_SINCE, Fingerprint, conclude, decode_fingerprint, scope
 from trimaran_parts.upkeep.verdict import Comparison as Comparison
+from trimaran_parts.upkeep.verdict import Fingerprint, conclude, decode_fingerprint, scope
 
 if TYPE_CHECKING:
     from trimaran.member.member import Member
@@ -116,7 +117,7 @@ class CorruptionCheck:
         #: Whether the last round has put this member in a majority.
         self._is_in_majority = False
         self._retry: Timer | None = None
-        self._retry_s = RETRY_S
+        self._backoff = Backoff(RETRY_S, _RETRY_MAX_S)
         serve_peers(member, PeerMethod.HASH_KV, partial(serve_hash, member))
         serve_peers(member, PeerMethod.FINGERPRINT, self._serve_fingerprint)
         member.peer_rpcs.serve(PeerMethod.OUTVOTED, self._serve_verdict)
@@ -217,10 +218,10 @@ class CorruptionCheck:
         if comparison is not None:
             self._note(comparison, listed)
         if self._is_unconfirmed or self._owes_agreement:
-            self._retry = member.timers.call_after(self._retry_s, partial(self._repeat, comparison))
-            self._retry_s = min(2 * self._retry_s, _RETRY_MAX_S)
+            self._retry = member.timers.call_after(self._backoff.next_wait(), partial(self._repeat, comparison))
         else:
-            self.incomplete_since, self._retry_s = None, RETRY_S
+            self.incomplete_since = None
+            self._backoff.reset()
 
     def _note(self, comparison: Comparison, listed: set[int]) -> None:
         member = self._member
@@ -252,7 +253,7 @@ class CorruptionCheck:
         """Run one round, and act on its result; any member may. Raises ApiError if it could not begin."""
         member = self._member
         index = 0
-        if member.machine.version.allows(Kind.COMPARE) and len(member.machine.members) > 1:
+        if len(member.machine.members) > 1:
             outcome: ApplyResult = yield proposal(member, Kind.COMPARE, b"")
             if outcome.error is not None:
                 raise outcome.error
@@ -370,15 +371,14 @@ class CorruptionCheck:
     def _compute(self, mark: Mark, computed: Future) -> Steps:
         member, machine = self._member, self._member.machine
         digest = yield from run_slices(member, mark.digest())
-        readable = machine.version.current >= READABLE_SINCE
         try:
-            hashed = yield from hash_kv(member, mark.revision, fresh=True, readable=readable)
+            hashed = yield from hash_kv(member, mark.revision, fresh=True, readable=True)
         except ApiError as error:
             computed.set(
                 Fingerprint(digest, None, mark.revision).encode() if isinstance(error, errors.Compacted) else error
             )
             return
-        keys = (scope(hashed.compact_revision, readable=readable), hashed.hash) if member.machine is machine else None
+        keys = (scope(hashed.compact_revision), hashed.hash) if member.machine is machine else None
         computed.set(Fingerprint(digest, keys, mark.revision).encode())
 
     def _serve_verdict(self, body: bytes, done: Callable[[bytes], None]) -> None:

@@ -118,8 +118,6 @@ class SpaceKeeper:
     def check(self) -> None:
         member = self._member
         self._warn()
-        if self._file.stage is Stage.BOUNDED and member.machine.version.target is not None:
-            self._file.change(Stage.GROWING)  # the older release keeps all history
         is_ready = self._may_act and member.is_current and member.timers.now >= self._retry_at
         if is_ready and (self._is_compacting or self._revision_due() or self._is_defragmentation_due):
             self.make_space()

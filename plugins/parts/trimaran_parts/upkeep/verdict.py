@@ -7,10 +7,6 @@ from collections.abc import Collection, Hashable, Mapping
 from struct import Struct
 from typing import Final, NamedTuple
 
-from trimaran.state.version import Version
-
-#: From this cluster version on, a fingerprint covers every readable record. Before, it has etcd's hash (mvcc/hash.py).
-READABLE_SINCE: Final = Version(3, 7, 5)
 _FINGERPRINT: Final = Struct(">Qq?qI")
 
 
@@ -28,12 +24,9 @@ class Fingerprint(NamedTuple):
         return _FINGERPRINT.pack(self.digest, self.revision, self.keys is not None, *(self.keys or (0, 0)))
 
 
-def scope(compact_revision: int, *, readable: bool) -> int:
-    """Says which records a hash covers. The two kinds never share one, because the version may change during a round.
-
-    To an older release, the other kind looks like a hash after another compaction, which it does not compare either.
-    """
-    return -3 - compact_revision if readable else compact_revision
+def scope(compact_revision: int) -> int:
+    """Says which records a hash covers. Members of every release must encode that alike, or they compare nothing."""
+    return -3 - compact_revision
 
 
 def decode_fingerprint(data: bytes) -> Fingerprint:

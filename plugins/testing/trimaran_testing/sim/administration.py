@@ -172,7 +172,9 @@ def _inspection(host: Host, random: Random) -> Iterator[_Step]:
         yield _Step("Cluster/MemberAdd", pb.MemberAddRequest(peerURLs=["no scheme"]), errors.MemberBadURLs)
     yield _Step("Maintenance/Downgrade", pb.DowngradeRequest(version="x"), errors.WrongDowngradeVersionFormat)
     yield _Step("Maintenance/Downgrade", pb.DowngradeRequest(version="1.0"), errors.InvalidDowngradeTargetVersion)
-    yield _Step("Maintenance/Downgrade", pb.DowngradeRequest(version=str(VERSIONS[-2])), None)
+    yield _Step(
+        "Maintenance/Downgrade", pb.DowngradeRequest(version=str(VERSIONS[0])), errors.InvalidDowngradeTargetVersion
+    )
     yield _Step("Maintenance/Downgrade", pb.DowngradeRequest(action=pb.DowngradeRequest.CANCEL))
 
 

@@ -90,7 +90,7 @@ class LeaseDeadlines:
         if min(-left_s, steady_s, reads_s) > late_s or (-left_s > prompt_s and responsive_s > late_s):
             raise Violation(EXPIRES, f"{self._host} still has lease {lease.id}, {-left_s:.1f} s after its end")
         # A failed renewal spares a lease without changing the time that is saved.
-        is_saved = self._member.leader_requests.fenced and lease.spared_until <= lease.expiry
+        is_saved = lease.spared_until <= lease.expiry
         age_max_s = max(_CHECKPOINT_UNIT_S, lease.ttl / 2) + _PROPOSED_S + _COMMIT_S
         saved_s = lease.remaining or lease.ttl
         if is_saved and left_s > 0 and steady_s > age_max_s and saved_s > left_s + age_max_s + _CHECKPOINT_UNIT_S:

@@ -72,14 +72,6 @@ def test_concurrent_puts_of_one_team_all_succeed_and_are_admitted_and_observed_o
     assert authorizer is single_keys or cluster.leader.member.order.last_index - before < 60
 
 
-def test_put_with_a_lease_works_before_the_cluster_is_upgraded():
-    cluster = PlainCluster(3, newest=False)
-    cluster.run(3)
-    cluster.call(cluster.leader, *GRANT)
-    install(cluster.leader, under(b"a/"))
-    cluster.call(cluster.leader, *leased(b"a/1"))
-
-
 def test_key_that_is_attached_while_a_thread_decides_is_authorized_too():
     guarded = Guarded()
     guarded.plain.call(*GRANT)

@@ -395,8 +395,7 @@ def test_members_log_once_that_their_plugins_differ(cluster):
     logged = []
     odd, leader = cluster.followers[0], cluster.leader
     agreements = [
-        Agreement(peer.member, PeerMethod.POLICY, partial(str, "b" if peer is odd else "a"), None)
-        for peer in cluster.alive
+        Agreement(peer.member, PeerMethod.POLICY, partial(str, "b" if peer is odd else "a")) for peer in cluster.alive
     ]
     for peer, agreement in zip(cluster.alive, agreements, strict=True):
         peer.member.host.warn = lambda event, peer=None, own="", **_: logged.append((event, own, peer))

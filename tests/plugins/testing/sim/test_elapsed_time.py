@@ -13,6 +13,10 @@ from trimaran.api import errors
 from trimaran.api import messages as pb
 from trimaran.member.parts.elapsed_time import WAKE_GRACE_S
 from trimaran.node import open_node
+from trimaran.runtime.base.waiting import wait_for
+from trimaran.state.cluster_version import Step, encode_version
+from trimaran.state.entry import Kind
+from trimaran.state.version import FLOOR, Version
 from trimaran_client.remote.endpoint import parse_endpoint
 from trimaran_client.remote.visits import Visits
 from trimaran_host.embedded.opening import client_of, make_config
@@ -231,13 +235,20 @@ async def test_time_since_a_snapshot_counts_after_its_restore(computer, tmp_path
     assert await present_after_opening(computer) == keys
 
 
+async def leave_as_release_0_5(store):
+    """Turn the state into one of cluster version 3.7.5, with the entries of a downgrade. The store must close next."""
+    member, older = store.node.member, Version(3, 7, 5)
+    store.node.versions._proposed = True  # or it would raise the version again
+    for kind, body in (Kind.DOWNGRADE, encode_version(older)), (Kind.CLUSTER_VERSION, Step(FLOOR, older).encode()):
+        await wait_for(partial(member.propose, kind, body))
+    assert [lease.deadline for lease in member.machine.lessor.all()] == [None, None]
+
+
 @simulated
 async def test_closed_time_counts_for_leases_of_an_older_cluster_version(computer):
     async with computer.open() as store:
         await put_both(store, 600)
-        await store.maintenance.downgrade_enable("3.7.5")
-        await trio.sleep(2)
-        assert [lease.deadline for lease in store.node.member.machine.lessor.all()] == [None, None]
+        await leave_as_release_0_5(store)
     computer.reboot(595)
     assert await present_after_opening(computer) == ["expiring", "leased"]
     computer.skip(8)
@@ -247,11 +258,9 @@ async def test_closed_time_counts_for_leases_of_an_older_cluster_version(compute
 @simulated
 async def test_lease_that_an_older_version_has_renewed_counts_from_the_stop(computer):
     async with computer.open() as store:
-        await store.maintenance.downgrade_enable("3.7.5")
-        lease = await put_both(store, 10)
-        for _ in range(12):
-            await trio.sleep(2)
-            await store.lease_renew(lease)
+        await put_both(store, 10)
+        await leave_as_release_0_5(store)
+    computer.skip(24)  # that release logged no renewal, so only the times of its files show that it still ran
     for file in computer.data_dir.iterdir():
         os.utime(file, (computer.unix_time(),) * 2)
     computer.skip(9)

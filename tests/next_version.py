@@ -1,0 +1,11 @@
+"""An invented next cluster version. This build serves at only one, so tests of upgrades and downgrades need another."""
+
+from trimaran.state.version import VERSIONS
+
+OWN = VERSIONS[-1]
+NEXT = OWN._replace(level=OWN.level + 1)
+
+
+def run_next_build(member):
+    """From now on, the member supports NEXT too, and its cluster moves there once all members do."""
+    member.machine.version.understood = (*VERSIONS, NEXT)
