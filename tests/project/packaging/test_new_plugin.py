@@ -102,9 +102,9 @@ def test_kernel_suite_runs_on_an_installed_storage_backend(python: Path, tmp_pat
     printed = run(
         python, "-m", "pytest", "-q", "-p", "no:cacheprovider", "-p", "no:hypothesispytest", "--rootdir", tmp_path,
         "-p", "trimaran_testing.backends", "--trimaran-storage", "journal", "--pyargs", "trimaran_testing.test_kernel",
-        "-k", "watch or stopped", within=tmp_path,
+        "-k", "watch or stopped or joining", within=tmp_path,
     )  # fmt: skip
-    assert "2 passed" in printed
+    assert "3 passed" in printed
 
 
 @pytest.mark.long

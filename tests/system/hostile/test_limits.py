@@ -13,7 +13,7 @@ from dataclasses import replace
 import pytest
 from hpack.table import HeaderTable
 
-from tests.kernel.member.plain import PlainMember
+from tests.kernel.member.plain import PlainMember, serve
 from tests.plugins.frontend.etcd.peer import HELLO, Bench, EchoMember, data_of, message
 from tests.plugins.frontend.etcd.peer import settings as settings_frame
 from tests.servers import REPOSITORY
@@ -508,7 +508,7 @@ class SlowPort:
 )
 def test_long_work_on_the_store_is_bounded(name: str, request_type: Callable[[], object], limit: int) -> None:
     plain, port = PlainMember(), SlowPort()
-    plain.methods = dict(maintenance.methods(plain.member, port))
+    serve(plain, port=port)
     path = maintenance.SERVICE + name
     calls = [plain.start(path, request_type()) for _ in range(limit)]
     assert plain.start(path, request_type()).status == TOO_MANY
