@@ -21,6 +21,8 @@ REMOVED = [
     "trimaran.runtime.node.NodeError",
     "trimaran_support.framing.VisitorLeft",
     "trimaran_support.sockets.VisitorLeft",
+    "trimaran_support.text.is_utf16",
+    "trimaran_support.text.without_bom",
     "trimaran_support.tls.load_pair",
     "trimaran_support.tls.warn_of_dates",
     *(f"trimaran_testing.{suite}Contract.check_damage" for suite in ("LogStore", "Storage")),
