@@ -40,6 +40,9 @@ SILENCE_S = 20.0
 YIELD_S = 20.0
 #: A longer time between two looks was a pause of this process, or of the archive.
 _GAP_S_MAX: Final = 10.0
+#: A store from before 0.7 makes no claim. Writing beside one that was left running would lose writes, so the heartbeats
+#: of this many unclaimed folders are watched too.
+_WATCHED_MAX: Final = 16
 DISPLACED: Final = (
     "another store has taken over the backup {}. Stop all processes that have this store open; its next start moves its "
     "data aside, and restores the newer data"
@@ -178,11 +181,13 @@ class Ownership:
         own = self.tenure.folder_id
         claim = next((each for each in reversed(root.claims) if each.folder_id != own), None)
         claimed = claim and root.folders.get(claim.folder_id)
-        heads = [_heartbeat(self.destination.folder(str(claimed)))] if claimed else []
+        older = [each for each in root.after_last_claim()[-_WATCHED_MAX:] if each.id != own]
+        watched = [claimed, *older] if claimed else older
+        heads = [_heartbeat(self.destination.folder(str(each))) for each in watched]
         seconds = [head.end.second for head in heads if head]
         # If the archive has vanished, its owner may be about to create it again.
-        has_closed = seconds == [root.closed.get(claim)] if claim else not self._has_seen_owner
-        folder = f"{self.destination}{claimed or claim or ''}"
+        has_closed = not older and (seconds == [root.closed.get(claim)] if claim else not self._has_seen_owner)
+        folder = f"{self.destination}{watched[-1] if watched else claim or ''}"
         return _Owner(folder, " ".join(map(str, [claim, *heads])), has_closed, max(seconds, default=2**63))
 
     def is_outdated(self, root: Root) -> bool:

@@ -127,7 +127,7 @@ def test_log_indices_terms_and_payloads_are_validated(
 
 
 def test_entry_from_a_newer_build_is_a_problem_only_if_unapplied() -> None:
-    """After a downgrade the log still holds entries of the newer build: docs/upgrading.md."""
+    """After a downgrade the log still holds entries of the newer build."""
     newer = encode_entry(Kind.PUT, 1, b"")[:1] + b"\x3f" + encode_entry(Kind.PUT, 1, b"")[2:]
     contents = LogContents(HardState(2, 1, 6), 4, 2, [entry(5, 2, newer), entry(6, 2, newer), entry(7, 2, b"\x09what")])
     problems = Problems()

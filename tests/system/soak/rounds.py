@@ -16,7 +16,6 @@ def run_round(seed, report):
     """Raises AssertionError. `report` gets a line for each step."""
     chance = Random(seed)
     with cluster_with(draw(seed)) as cluster:
-        if cluster.database is None:
         old = write_ballast(cluster.client("m1"), b"o")
         cluster.wait_applied(write_ballast(cluster.client("m1"), b"n"))
         cluster.disconnect()

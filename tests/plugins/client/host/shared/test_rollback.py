@@ -1,0 +1,42 @@
+"""A host whose cluster version is newer than its clients' hands the store back at theirs."""
+
+import pytest
+import trio
+
+import trimaran
+from tests.next_version import NEXT, OWN, run_next_build
+from trimaran_host import rollback
+from trimaran_host.shared.releases import CLUSTER_VERSIONS
+from trimaran_host.shared.run_directory import RunDirectory
+from trimaran_host.shared.terms import Terms
+
+NEWER = Terms(trimaran.__version__, {})
+OLDER = Terms(max(CLUSTER_VERSIONS), {})
+
+
+@pytest.mark.long
+def test_rollback_is_cancelled_while_a_newer_process_has_joined(tmp_path, monkeypatch):
+    async def reach(member, version):
+        while member.storage_version != version:
+            await trio.sleep(0.02)
+
+    async def main():
+        async with trimaran.open_node(data_dir=tmp_path) as client, trio.open_nursery() as nursery:
+            member = client.node.member
+            run_next_build(member)
+            await reach(member, NEXT)
+            # The lock keeps the host from completing the rollback.
+            with run.try_lock(run.join_lock):
+                nursery.start_soon(rollback.wait_for_rollback, run, client.node, NEWER)
+                await reach(member, OWN)
+                newer_client = run.add_client(NEWER.digest)
+            with newer_client:
+                await reach(member, NEXT)
+                assert run.read_terms() == NEWER
+        assert (member.storage_version, run.read_terms()) == (OWN, OLDER)
+
+    monkeypatch.setattr(rollback, "_CLIENTS_POLL_S", 0.02)
+    (run := RunDirectory(tmp_path)).create()
+    run.write_terms(NEWER)
+    with run.add_client(OLDER.digest):
+        trio.run(main)
