@@ -23,7 +23,7 @@ class Deadline(NamedTuple):
     """One moment by two clocks: the time of day, which can jump, and the time since boot, which a reboot resets.
 
     `boot_ms` counts from the boot ID times BOOT_SPAN_MS, because a third field would need a new cluster version.
-    Release 0.6 wrote the ID 0, and reads any other as a distant time, which shortens no lease.
+    Release 0.6 wrote the ID 0.
     """
 
     unix_ms: int

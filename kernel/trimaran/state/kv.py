@@ -26,7 +26,6 @@ from trimaran.mvcc.values import key_of, without_value
 from trimaran.state.leases import Lessor
 
 _NONE: Final = int(pb.RangeRequest.NONE)
-_ASCEND: Final = int(pb.RangeRequest.ASCEND)
 _DESCEND: Final = int(pb.RangeRequest.DESCEND)
 _KEY: Final = int(pb.RangeRequest.KEY)
 _VALUE: Final = int(pb.RangeRequest.VALUE)

@@ -75,12 +75,6 @@ def overtaken() -> StatusError:
     )
 
 
-def range_steps(store: Store, request: RangeFields, header: Header) -> Generator[Pause, None, bytes]:
-    """Like `range_message`, but joins the response."""
-    message = yield from range_message(store, request, header, Pace())
-    return message.joined()
-
-
 def count_keys(store: Store, request: RangeFields, revision: int) -> Generator[None, None, int]:
     """The number of keys in the request's range. Raises CompactedRevision, FutureRevision."""
     count = 0

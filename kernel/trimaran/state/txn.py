@@ -234,11 +234,5 @@ def _read_keys(store: Store, request: RangeFields) -> int:
     return min(count, kv.read_limit(request) or count)
 
 
-def read_steps(store: Store, lessor: Lessor, request: TxnFields, header: Header) -> Generator[Pause, None, bytes]:
-    """Like `read_message`, but joins the response."""
-    message = yield from read_message(store, lessor, request, header)
-    return message.joined()
-
-
 def _header(revision: int) -> bytes:
     return field_bytes(1, b"\x18" + varint(revision))

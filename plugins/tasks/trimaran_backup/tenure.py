@@ -2,7 +2,7 @@
 
 This record is called the store's *tenure*, and is kept in the file `trimaran.archive`. It lets the next start continue
 where the last one ended. If the host of a standby is killed, for example, the next host reads here that it must not
-accept writes yet. Older releases ignore the file.
+accept writes yet.
 """
 
 from __future__ import annotations

@@ -82,6 +82,16 @@ def test_member_neither_writes_nor_publishes_until_the_cluster_is_raised():
     cluster.call(follower, PUT, pb.PutRequest(key=b"k"))
 
 
+def test_founder_without_a_quorum_reports_one_timeout_for_each_attempt():
+    cluster, failures = PlainCluster(newest=False), []
+    alone = cluster.followers[0]
+    for peer in [peer for peer in cluster.alive if peer is not alone]:
+        cluster.stop(peer)
+    Publication(alone.member, MemberInfo(alone.id, alone.name, ()), pytest.fail, failures.append).propose()
+    cluster.run(2.5 * (alone.member.deadline() - cluster.now))
+    assert list(map(type, failures)) == [errors.Timeout] * 2
+
+
 def test_lease_timers_wait_for_the_floor():
     plain = PlainMember(newest=False)
     plain.run(3.0)

@@ -11,7 +11,7 @@ from google.protobuf.message import Message
 from tests.kernel.state import parsed
 from tests.kernel.state.model import Kv, Model
 from tests.kernel.state.requests import Requests
-from tests.kernel.state.world import KINDS, World, drive, failing, header
+from tests.kernel.state.world import KINDS, World, drive, failing, header, range_steps, read_steps
 from trimaran.api import messages as pb
 from trimaran.api.errors import ApiError
 from trimaran.api.transaction import is_readonly
@@ -20,7 +20,6 @@ from trimaran.mvcc.values import ENTRY_BYTES, UNLIMITED, is_stub
 from trimaran.state import kv, txn
 from trimaran.state.entry import encode_entry
 from trimaran.state.machine import ApplyResult
-from trimaran.state.sliced_range import range_steps
 
 RESPONSES: dict[type[Message], type[Message]] = {
     pb.PutRequest: pb.PutResponse,
@@ -150,7 +149,7 @@ def test_readonly_txn_read_is_the_same_as_one_applied(seed: int) -> None:
             continue
         read = txn.read_body(store, lessor, parsed.txn(request))
         assert read == applied.body
-        assert drive(txn.read_steps(store, lessor, parsed.txn(request), header)) == header(store.revision) + read
+        assert drive(read_steps(store, lessor, parsed.txn(request), header)) == header(store.revision) + read
 
 
 def entries(seed: int, count: int) -> list[bytes]:

@@ -10,12 +10,11 @@ import random
 import pytest
 
 from tests.kernel.state import parsed
-from tests.kernel.state.world import World, drive, header, keys
+from tests.kernel.state.world import World, drive, header, keys, range_steps
 from trimaran.api import messages as pb
 from trimaran.api.errors import Compacted, FutureRev
 from trimaran.state import kv
 from trimaran.state.range_stream import Chunk, stream_chunks
-from trimaran.state.sliced_range import range_steps
 
 R = pb.RangeRequest
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.kernel.state import parsed
-from tests.kernel.state.world import World, drive, header
+from tests.kernel.state.world import World, drive, header, read_steps
 from trimaran.api import messages as pb
 from trimaran.api.errors import ApiError, Compacted, FutureRev, KeyNotFound, LeaseNotFound
 from trimaran.api.transaction import is_readonly, is_serializable
@@ -208,7 +208,7 @@ def test_sliced_transaction_reads_one_revision_while_others_write() -> None:
     request = pb.TxnRequest(success=[everything, get(b"0", range_end=b"\x00", revision=9), everything])
     store, lessor = world.machine.store, world.machine.lessor
     expected = header(world.revision) + txn.read_body(store, lessor, parsed.txn(request))
-    steps = txn.read_steps(store, lessor, parsed.txn(request), header)
+    steps = read_steps(store, lessor, parsed.txn(request), header)
     yields = 0
 
     def write() -> None:
@@ -227,7 +227,7 @@ def test_sliced_transaction_restarts_after_a_compaction() -> None:
         world.put(b"%05d" % n)
     request = pb.TxnRequest(success=[get(b"0", range_end=b"\x00")])
     store, lessor = world.machine.store, world.machine.lessor
-    steps = txn.read_steps(store, lessor, parsed.txn(request), header)
+    steps = read_steps(store, lessor, parsed.txn(request), header)
     next(steps)
     world.compact(world.put(b"00000", b"changed"))
     assert drive(steps) == header(world.revision) + txn.read_body(store, lessor, parsed.txn(request))

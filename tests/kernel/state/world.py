@@ -18,6 +18,8 @@ from trimaran.mvcc.txn import WriteTxn
 from trimaran.mvcc.values import UNLIMITED
 from trimaran.state.entry import Kind, encode_entry
 from trimaran.state.machine import ApplyResult, Machine
+from trimaran.state.sliced_range import Pace, range_message
+from trimaran.state.txn import read_message
 
 M = TypeVar("M", bound=Message)
 T = TypeVar("T")
@@ -148,6 +150,18 @@ class World:
 def header(revision: int) -> bytes:
     """The header of a response, with the fields that tests check."""
     return field_bytes(1, b"\x18" + varint(revision))
+
+
+def range_steps(store, request, header):
+    """The steps of a sliced read, which return the whole response."""
+    message = yield from range_message(store, request, header, Pace())
+    return message.joined()
+
+
+def read_steps(store, lessor, request, header):
+    """The same for a transaction that only reads."""
+    message = yield from read_message(store, lessor, request, header)
+    return message.joined()
 
 
 def drive(steps: Generator[None, None, T], between: Callable[[], object] | None = None) -> T:

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 
-from trimaran.api.errors import ApiError
+from trimaran.api.errors import ApiError, Timeout
 from trimaran.member.base.condition import Use
 from trimaran.member.member import Member
 from trimaran.state.machine import ApplyResult
@@ -33,11 +34,25 @@ class Publication:
         member = self._member
         if self._is_done:
             return
-        if member.machine.version.is_below_floor and member.has_leader and member.stopped is None:
-            # The leader is about to raise it. VersionKeeper warns if it does not.
-            member.timers.call_after(0.0, self.propose)
+        if member.machine.version.is_below_floor:
+            self._wait_for_floor(member.deadline())
         else:
             member.propose(self._kind, self._body, self._ended)
+
+    def _wait_for_floor(self, deadline: float) -> None:
+        """Wait for a leader to raise the cluster's version. Without a leader, this times out as a proposal would.
+
+        If there is one that does not raise it, VersionKeeper warns.
+        """
+        member = self._member
+        if member.stopped is not None:
+            return
+        if not member.machine.version.is_below_floor:
+            self.propose()
+        elif member.timers.now >= deadline and not member.has_leader:
+            self._ended(ApplyResult(member.store.revision, b"", Timeout()))
+        else:
+            member.timers.call_after(0.0, partial(self._wait_for_floor, deadline))
 
     def again(self) -> None:
         """The cluster has forgotten the member."""

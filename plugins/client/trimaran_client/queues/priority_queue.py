@@ -51,7 +51,7 @@ class PriorityQueue(Named):
                 page = await self._client.request(last)
                 number = int(page.kvs[0].key.rpartition(b"/")[2]) + 1 if page.kvs else 0
                 key = prefix + b"/%016d" % number
-                # A consumer from 0.5 puts a value back under its old key, without writing `base`.
+                # The second check keeps a value that has returned without a write of `base`, as by a revert.
                 unused = [Key(base).mod_revision < page.revision + 1, Key(key).missing]
                 if await self._client.txn(compare=unused, success=[Put(base), Put(key, value)]):
                     return key

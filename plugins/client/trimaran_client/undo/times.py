@@ -31,7 +31,7 @@ class TimesUnavailable(ApiError):
     """The server has no times for those revisions, or a wrong clock makes the time ambiguous. Use a revision instead."""
 
     code = StatusCode.FAILED_PRECONDITION
-    text = "the server does not record the times of revisions: that needs trimaran with cluster version 3.7.3 or later"
+    text = "the server does not record the times of revisions: that needs a trimaran server"
     retry_safe = True
 
 

@@ -19,7 +19,6 @@ from trimaran_client.client import Client
 from trimaran_client.detached import finish_detached
 from trimaran_client.embedded.backend import EmbeddedBackend
 from trimaran_client.opening import Opening, OpeningBlock
-from trimaran_host.starting.logs import LibraryLog as LibraryLog
 from trimaran_host.starting.program import run_node
 from trimaran_host.starting.sequence import is_running
 from trimaran_settings.keywords import resolve

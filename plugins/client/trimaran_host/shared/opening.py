@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 
 _REMOTE: Final = re.compile(r"(https?|unixs?|profile)://", re.IGNORECASE)
 #: A program that passes one of these relies on it, so it is not ignored for a remote cluster.
-_RELIED_ON: Final = re.compile(r"admission|auth.*|observers|audit_log|wrappers|tasks|backup_url|.*_file|client_tls")
+_RELIED_ON: Final = re.compile(r"admission|auth.*|observers|audit_log|wrappers|tasks|backup_url|.*_file")
 
 
 def open_store(

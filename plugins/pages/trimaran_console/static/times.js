@@ -66,7 +66,6 @@ export function formatTime(second) {
 /** Resolves to {revision, warning}: the last revision before a typed time. Ages count from the member's clock. */
 export async function revisionAt(text, signal) {
   const clock = await call("history/times", {}, { signal });
-  if (!clock.recording) throw refusal("times are not recorded before cluster version 3.7.3", "Choose a revision instead.");
   const [now, newest] = [Number(clock.now), Number(clock.newest_second ?? 0)];
   const second = Math.max(parseTime(text, now), 1);
   if (second > Math.max(now, newest) + SKEW_S) {

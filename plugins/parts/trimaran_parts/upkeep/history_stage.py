@@ -1,4 +1,4 @@
-"""A store's stage (history_policy.py), in the file `trimaran.history` of its data directory. Older releases ignore it.
+"""A store's stage (history_policy.py), in the file `trimaran.history` of its data directory.
 
 Invariant: if the file is missing, damaged or another directory's, the store is INHERITED, which drops the least.
 """

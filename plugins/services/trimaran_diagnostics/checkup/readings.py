@@ -154,7 +154,7 @@ def _described(fields: Mapping[str, Any], at: float) -> Reading:
     if backup is not None and earlier and earlier["age_s"] > _BACKUP_RETRY_S:
         has_failed = _backup_failures(Metrics(fields["metrics"])) > _backup_failures(Metrics(earlier["metrics"]))
         backup = backup._replace(has_failed=has_failed)
-    if fields.get("plugins"):  # since release 0.7
+    if fields.get("plugins"):
         reading = _with_plugins(reading, fields["plugins"])
     return replace(
         reading,
