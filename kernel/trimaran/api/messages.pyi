@@ -2797,7 +2797,7 @@ class AskedMember(_message.Message):
     name: _builtins.str
     error: _builtins.str
     has_responded: _builtins.bool
-    """Also true if it responded with the error, as an older release does."""
+    """Also true if it responded with the error."""
     def __init__(
         self,
         *,

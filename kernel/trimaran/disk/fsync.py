@@ -56,6 +56,7 @@ class PartFile:
     def __init__(self, path: Path, target: Path) -> None:
         self.path = path
         self._target = target
+        self._is_kept = False
         self.file: BinaryIO = open(path, "xb", opener=partial(os.open, mode=0o600))  # noqa: SIM115
 
     def keep(self, *, is_new: bool = False) -> None:
@@ -67,13 +68,15 @@ class PartFile:
             _rename_new(self.path, self._target)
         else:
             os.replace(self.path, self._target)
+        self._is_kept = True
         fsync_dir(self._target.parent)
 
     def close(self) -> None:
         """Delete the file, unless it was kept."""
         with suppress(OSError):  # it flushes data that is being discarded, perhaps to a full disk
             self.file.close()
-        self.path.unlink(missing_ok=True)
+        if not self._is_kept:  # otherwise the path may be another writer's by now
+            self.path.unlink(missing_ok=True)
 
 
 def replace_file(

@@ -100,10 +100,13 @@ class Secret:
             raise BadKeyError(
                 f"a secret of at least {least} bytes, for {self._method}: `openssl rand {least}` generates one"
             )
+        not_secret = BadKeyError(f"a secret for {self._method}, not a public key or certificate")
+        if b"-----BEGIN" in content.replace(b"\0", b""):  # PyJWT does not recognize PEM in UTF-16
+            raise not_secret
         try:
             key = self._algorithm.prepare_key(content)
         except (jwt.InvalidKeyError, ValueError, TypeError) as error:
-            raise BadKeyError(f"a secret for {self._method}, not a public key or certificate") from error
+            raise not_secret from error
         return Private(
             lambda signed: self._algorithm.sign(signed, key),
             Public(sha256(content).digest(), lambda signed, signature: self._algorithm.verify(signed, key, signature)),

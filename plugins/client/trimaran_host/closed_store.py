@@ -1,6 +1,7 @@
 """The settings of a host for commands (trimaran_host/shared/guest.py): the program's storage, limits and checks.
 
-It has no listener, runs no task, and upgrades nothing. A check that it cannot load fails closed.
+It has no listener, runs no task, and raises the cluster version no further than the floor.
+A check that it cannot load fails closed.
 """
 
 from __future__ import annotations
@@ -13,12 +14,15 @@ from trimaran.disk.datadir import read_format
 from trimaran.hooks.loader import ADMISSION, OBSERVER, installed
 from trimaran.node import ConfigError
 from trimaran.runtime.storage.repair_files import read_peers
+from trimaran_host.shared.releases import series
 from trimaran_host.shared.run_directory import RunDirectory
 from trimaran_settings.keywords import Resolved, resolve
 from trimaran_settings.protections import named, table_of
 from trimaran_settings.record import FILE, Record, read_record, without
 
 _REQUIRED: Final = ("storage", "log_storage", "wrappers", "authorization")
+#: A host of an earlier release leaves the record as it is.
+_RECORDED_SINCE: Final = [0, 6]
 _ADVICE: Final = "run the command while the store's program has it open with open_store"
 
 
@@ -74,9 +78,11 @@ def closed_store(request: Request) -> str | None:
 
 def _record(run: RunDirectory) -> Record:
     """The store's record, or a substitute that allows no writes. Raises ConfigError if even reads could skip a check."""
-    if record := read_record(run.data_dir):
+    terms = run.read_terms()
+    is_current = terms is None or series(terms.version) >= _RECORDED_SINCE
+    if is_current and (record := read_record(run.data_dir)):
         return record
     if run.terms.exists():  # a program has run with settings that it did not record, such as an audit log
-        raise ConfigError(f"{run.data_dir} has no {FILE}, which commands need: start the store's program once")
+        raise ConfigError(f"{run.data_dir} has no current {FILE}, which commands need: start the store's program once")
     # Nothing is known about the program's checks.
     return Record({"auto_compaction_retention": "0"}, ["admission"], has_network=False, protections=[])

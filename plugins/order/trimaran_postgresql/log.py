@@ -136,6 +136,8 @@ class PostgresqlLog:
 
         self._lock_text = b"SELECT pg_try_advisory_lock_shared($1)"
         self._unlock_text = b"SELECT pg_advisory_unlock_shared($1)"
+        #: A member that wants notifications holds this advisory lock in shared mode. An append notifies only if it cannot
+        #: get the exclusive lock. It keeps that until its commit, so a member that locks later can read the batch.
         self._notified_lock = cluster + 3
 
         servers = servers or Servers(info, log)

@@ -10,7 +10,7 @@ import os
 import re
 import tomllib
 from collections import Counter
-from collections.abc import Container, Iterable, Iterator
+from collections.abc import Container, Iterator
 from dataclasses import dataclass, field
 from difflib import get_close_matches
 from pathlib import Path
@@ -37,6 +37,8 @@ MARKS = {
     "in order, or if there were none, repeat the restore",
     REMOVAL_MARK: "this member was removed; if `trimaran cluster remove-member` was interrupted, repeat it",
 }
+#: The indentation of a comment or a blank line. YAML allows tabs there, but libyaml does not.
+_EMPTY_INDENT = re.compile(r"^[ \t]+(?=#|$)", re.MULTILINE)
 _KEY = re.compile(r"""\s*["']?([A-Za-z0-9_-]+)["']?\s*=""")
 
 
@@ -213,7 +215,7 @@ def _from_yaml(path: Path, text: str) -> ConfigFile:
 
     try:
         # libyaml accepts tabs between tokens, as etcd does; the pure Python parser does not.
-        root = yaml.compose(text, getattr(yaml, "CSafeLoader", yaml.SafeLoader))
+        root = yaml.compose(_EMPTY_INDENT.sub("", text), getattr(yaml, "CSafeLoader", yaml.SafeLoader))
     except yaml.YAMLError as error:
         line = mark.line + 1 if (mark := getattr(error, "problem_mark", None)) else 0
         raise ConfigFileError(f"{path} is not valid YAML: {error}{invisible_note(text, line)}") from error
@@ -234,23 +236,23 @@ def _from_yaml(path: Path, text: str) -> ConfigFile:
 def _take_all(found: ConfigFile, root: Any, yaml: Any) -> None:
     loader = yaml.SafeLoader("")
     uses = _count_uses(root)
-    # Check all keys first: merging changes a mapping in place, and an overridden key would then look repeated.
-    for node in sorted(uses, key=lambda each: each.start_mark.index):
-        if node.id == "mapping":
-            _check_keys(found, node)
-    for key, node in _pairs(loader, root):
+    # Merging changes a mapping in place, so note first which keys each one has itself.
+    own_keys = {node: [key for key, _ in node.value] for node in uses if node.id == "mapping"}
+    for mapping in sorted(own_keys, key=lambda each: each.start_mark.index):
+        _check_keys(found, own_keys[mapping])
+    for key, node in _pairs(loader, root, own_keys[root]):
         if key.value in SECURITY_BLOCKS and isinstance(node, yaml.MappingNode):
-            for inner, value in _pairs(loader, node):
+            for inner, value in _pairs(loader, node, own_keys[node]):
                 name = SECURITY_KEYS[key.value].get(inner.value, SECURITY_BLOCKS[key.value] + inner.value)
                 _take(found, name, loader.construct_object(value, deep=True), inner.start_mark.line + 1)
         elif key.value not in SECURITY_BLOCKS and not _holds_anchor(key.value, is_aliased=uses[node] > 1):
             _take(found, key.value, loader.construct_object(node, deep=True), key.start_mark.line + 1)
 
 
-def _check_keys(found: ConfigFile, mapping: Any) -> None:
+def _check_keys(found: ConfigFile, keys: list[Any]) -> None:
     """Refuse a key that is not a name, and warn of one that is repeated."""
     lines: dict[str, int] = {}
-    for key, _ in mapping.value:
+    for key in keys:
         line = key.start_mark.line + 1
         if key.id != "scalar":
             raise ConfigFileError(f"{found.path}:{line}: expected the name of a setting")
@@ -260,10 +262,12 @@ def _check_keys(found: ConfigFile, mapping: Any) -> None:
         lines[key.value.lower()] = line
 
 
-def _pairs(loader: Any, mapping: Any) -> Iterable[tuple[Any, Any]]:
-    """One pair for each key, with merge keys (`<<: *name`) resolved."""
+def _pairs(loader: Any, mapping: Any, own_keys: list[Any]) -> list[tuple[Any, Any]]:
+    """The pairs with merge keys (`<<: *name`) resolved. Repeated keys stay, so that no security block is lost."""
     loader.flatten_mapping(mapping)  # it lists overridden keys too, before those that win
-    return {key.value.lower(): (key, node) for key, node in mapping.value}.values()
+    winners = {key.value.lower(): key for key, _ in mapping.value}
+    kept = {*own_keys, *winners.values()}
+    return [(key, node) for key, node in mapping.value if key in kept]
 
 
 def _count_uses(root: Any) -> Counter[Any]:

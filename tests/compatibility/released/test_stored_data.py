@@ -138,8 +138,11 @@ def test_closed_store_opens_intact_and_counts_the_time_since_its_close(folder, e
 def test_command_never_opens_a_closed_store_without_its_audit_log(release, folder):
     data = folder / "data"
     if release == "2e27791":  # 0.5 recorded no settings for commands
-        refused = cli("--endpoints", data, "get", "kept", exit_code=1)
-        assert "start the store's program once" in refused.output
+        assert "start the store's program once" in cli("--endpoints", data, "get", "kept", exit_code=1).output
+        # A later release has left its record, before the program went back to 0.5.
+        trimaran.open_node_blocking(data_dir=folder / "later").close()
+        shutil.copy(folder / "later/trimaran.settings", data)
+        assert "start the store's program once" in cli("--endpoints", data, "get", "kept", exit_code=1).output
         trimaran.open_store_blocking(data, audit_log=str(folder / "audit.log")).close()
     else:  # the record names the file where it was then
         record = data / "trimaran.settings"

@@ -13,7 +13,7 @@ import pytest
 import trimaran
 from tests.servers import Server, running
 from tests.servers import trimaran as member
-from trimaran.disk.fsync import fsync_data, fsync_file
+from trimaran.disk.fsync import PartFile, fsync_data, fsync_file
 
 #: Makes Python's modules look as on macOS; the server checks nothing else.
 _MACOS = "import fcntl, os; vars(os).pop('fdatasync', 0); vars(os).pop('O_DIRECT', 0); fcntl.F_FULLFSYNC = 51"
@@ -88,3 +88,11 @@ def as_on_macos(server: Server) -> Server:
     arguments = server.command[server.command.index("serve") :]
     server.command = [sys.executable, "-c", run, *arguments]
     return server
+
+
+def test_closing_a_kept_part_leaves_the_next_writers_file(tmp_path):
+    part = PartFile(tmp_path / "part", tmp_path / "target")
+    part.keep()
+    part.path.write_bytes(b"next")
+    part.close()
+    assert part.path.read_bytes() == b"next"

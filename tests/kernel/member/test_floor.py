@@ -13,6 +13,7 @@ from trimaran.state.cluster_version import Step, encode_version
 from trimaran.state.entry import Kind
 from trimaran.state.membership import MemberInfo
 from trimaran.state.version import FLOOR, VERSIONS
+from trimaran_parts.upkeep.schedule import once_led
 
 PUT = "/etcdserverpb.KV/Put"
 GRANT = "/etcdserverpb.Lease/LeaseGrant"
@@ -99,6 +100,29 @@ def test_lease_timers_wait_for_the_floor():
     VersionKeeper(plain.member).start()
     plain.run(1.0)
     assert plain.member.lease_timers.primary
+
+
+def test_leaders_request_below_the_floor_does_not_delay_the_lease_timers():
+    plain, outcomes = PlainMember(newest=False), []
+    plain.member.leader_requests.propose(Kind.LEASE_CHECKPOINT, b"", outcomes.append)
+    assert outcomes[0].error.text == errors.below_floor("3.7.0", str(FLOOR)).text
+    assert plain.member.leader_requests.settled
+
+
+def test_periodic_work_waits_for_the_floor():
+    plain, calls = PlainMember(newest=False), []
+    once_led(plain.member, lambda: calls.append(plain.member.machine.version.current))
+    plain.run(3.0)
+    VersionKeeper(plain.member).start()
+    plain.run(1.0)
+    assert calls == [FLOOR]
+
+
+def test_cluster_is_raised_whatever_the_size_limit_of_requests():
+    plain = PlainMember(config=MemberConfig(max_request_bytes=1), newest=False)
+    VersionKeeper(plain.member).start()
+    plain.run(1.0)
+    assert plain.member.machine.version.current == FLOOR
 
 
 @pytest.mark.parametrize("target", ["3.7", *map(str, BELOW)])

@@ -499,6 +499,7 @@ def _wrong_curve() -> bytes:
         ("HS256", lambda: b"x" * 31, "at least 32 bytes"),
         ("HS512", lambda: b"x" * 63, "at least 64 bytes"),
         ("HS256", lambda: public_pem("RS256"), "not a public key or certificate"),
+        ("HS256", lambda: public_pem("RS256").decode().encode("utf-16"), "not a public key or certificate"),
     ],
 )
 def test_an_invalid_key_is_refused_with_the_expected_format(

@@ -6,7 +6,7 @@ asked if a decision is due.
 
 The step up to FLOOR is the exception: it asks nobody, because no other entry can be proposed before it. The greeting
 refuses a build below the floor, so a leader's election proves that a majority supports it. A shared log has no greeting;
-any older member that is still running there stops at the step.
+a member there that lacks the floor stops at the step.
 Source: etcd server/etcdserver/version/monitor.go (behaviour).
 """
 

@@ -35,9 +35,10 @@ class LeaderRequests:
 
     def propose(self, kind: Kind, body: bytes, done: Callable[[ApplyResult], None]) -> None:
         """Like `Member.propose`, for a leader. The outcome of a request that came too late is LeaderChanged."""
-        self._term = self.member.order.term
-        self._sequence = self.next_sequence
-        fenced = encode_leader_only(self._term, self._sequence, kind, body)
+        term, sequence = self.member.order.term, self.next_sequence
+        if not self.member.machine.version.is_below_floor:  # or it is refused at once, and needs no settling
+            self._term, self._sequence = term, sequence
+        fenced = encode_leader_only(term, sequence, kind, body)
         self._proposals.add(Kind.LEADER_ONLY, fenced, done, 0, MEMBER, b"")
 
     @property

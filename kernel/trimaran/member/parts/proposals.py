@@ -40,6 +40,8 @@ PROPOSAL_BYTES_MAX = 64 * 1024 * 1024
 ENTRY_BYTES_MAX = 256 * 1024 * 1024
 #: Entries that no client sends. The cluster needs them however low this member's `--max-request-bytes` is.
 _INTERNAL: Final = frozenset((Kind.LEADER_ONLY, Kind.LEASE_EXPIRE, Kind.LEASE_CHECKPOINT, Kind.PUBLISH, Kind.ARRIVE))
+#: The only entries that are proposed below the floor of cluster versions. They have no size limit either.
+_VERSION_STEPS: Final = frozenset((Kind.CLUSTER_VERSION, Kind.DOWNGRADE))
 #: The member's own entries that a closed gate stops. Clients' requests all stop there.
 _CHANGES_KEYS: Final = frozenset((Kind.PUT, Kind.DELETE_RANGE, Kind.TXN, Kind.LEASE_REVOKE, Kind.EXPIRING_PUT))
 #: The cost in flight, in the two windows. A request costs its bytes, the overhead, and more for each key that it visits.
@@ -345,7 +347,7 @@ class Proposals:
         if error is not None:
             return error
         version = member.machine.version
-        if version.is_below_floor and kind not in (Kind.CLUSTER_VERSION, Kind.DOWNGRADE):
+        if version.is_below_floor and kind not in _VERSION_STEPS:
             return errors.below_floor(str(version.current), str(FLOOR))
         if kind in SINCE and not version.allows(kind):
             return errors.not_before(kind.name, str(SINCE[kind]), str(version.current))
@@ -353,7 +355,9 @@ class Proposals:
         if is_full and not self._is_modest(source, cost):
             return errors.RequestTooManyRequests()
         size = len(body)
-        if size > ENTRY_BYTES_MAX or (size > member.config.max_request_bytes and kind not in _INTERNAL):
+        if size > ENTRY_BYTES_MAX or (
+            size > member.config.max_request_bytes and kind not in _INTERNAL | _VERSION_STEPS
+        ):
             return errors.RequestTooLarge()
         return None
 

@@ -34,6 +34,7 @@ from trimaran_settings.protections import BACKUP, BACKUP_KEY, forget_command
 #: A server behaves as if it had these settings.
 _SERVER_DEFAULTS: Final = {"auto_compaction_retention": "'0'", "auto_disarm_nospace": "False"}
 #: Storage, encryption and access control: a program must not run for a moment with other values than it has asked for.
+#: `client_tls` occurs only in the terms of a 0.8 host.
 _UNSAFE: Final = re.compile(
     r"name|(log_)?storage|wal_dir|order(\..*)?|wrappers|wrapper\..*"
     r"|authorization|authorizer\..*|auth_(callers|passwords)|auth\.(?!(simple|argon2|jwt)\.).*"

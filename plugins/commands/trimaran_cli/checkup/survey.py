@@ -54,7 +54,7 @@ class _Subject:
     peer_urls: Sequence[str] = ()
     visit: Visit | None = None
     is_described: bool = False
-    #: It responded to another member, but without a description, as an older release does.
+    #: It responded to another member, but with an error instead of a description.
     has_refused: bool = False
     readings: list[Reading] = field(default_factory=list)
     errors: list[str] = field(default_factory=list)

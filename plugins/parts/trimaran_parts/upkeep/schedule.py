@@ -77,8 +77,9 @@ def _write(path: Path, data: bytes) -> None:
 
 
 def once_led(member: Member, work: Callable[[], None]) -> None:
-    """Call `work` as soon as the member has applied an entry of its current leader."""
-    if member.order.leader and member.machine.applied_term == member.order.term:
+    """Call `work` as soon as the member has applied an entry of its current leader, and can propose its own."""
+    is_led = member.order.leader and member.machine.applied_term == member.order.term
+    if is_led and not member.machine.version.is_below_floor:
         work()
     else:
         member.timers.call_after(member.config.heartbeat_s, partial(once_led, member, work))

@@ -356,6 +356,22 @@ def test_overridden_key_of_a_mapping_that_is_used_twice_is_not_repeated(tmp_path
     assert (found.values, found.repeated) == ({"auto-tls": True, "peer-auto-tls": True}, {})
 
 
+@pytest.mark.parametrize(
+    "later",
+    [
+        "client-transport-security:\n  auto-tls: true\n",
+        "client-transport-security:\n",
+        "  client-cert-auth:\n",
+        "\t# a comment\n",
+        " \t\n",
+    ],
+)
+def test_repeated_keys_and_tabs_outside_values_lose_no_setting(tmp_path: Path, later: str) -> None:
+    text = f"client-transport-security:\n  client-cert-auth: true\n{later}name:\ta\t# b\n"
+    values = read_config_file(file(tmp_path, text, "e.yml")).values
+    assert (values["client-cert-auth"], values["name"]) == (True, "a")
+
+
 def test_repeated_merge_key_gets_a_warning(tmp_path: Path) -> None:
     """Some versions of PyYAML merge only the last one."""
     path = file(tmp_path, "<<: {name: a}\n<<: {snapshot-count: 5}\n", "e.yml")
