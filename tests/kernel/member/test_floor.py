@@ -132,3 +132,12 @@ def test_downgrade_below_the_floor_is_refused(action, target):
         "/etcdserverpb.Maintenance/Downgrade", pb.DowngradeRequest(action=action, version=target)
     )
     assert status[1] == errors.InvalidDowngradeTargetVersion.text
+
+
+def test_member_behind_a_pending_downgrade_advises_to_cancel_it():
+    cluster, advice = PlainCluster(), []
+    log_downgrade(cluster, BELOW[-1], is_stepped=True)
+    start_keepers(cluster, cluster.followers[:1])
+    cluster.followers[0].member.host.warn = lambda _, next_step, **__: advice.append(next_step)
+    cluster.run(20.0)
+    assert advice == ["run `trimaran downgrade cancel`"]

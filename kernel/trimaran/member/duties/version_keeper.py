@@ -115,7 +115,8 @@ class VersionKeeper:
             self._warns_at = member.timers.now + _FLOOR_PATIENCE_S
         elif member.timers.now >= self._warns_at:
             self._warns_at = inf
-            member.host.warn("cluster_version_too_low", version=str(version.current), next_step=FULL_STOP_ADVICE)
+            advice = FULL_STOP_ADVICE if version.target is None else "run `trimaran downgrade cancel`"
+            member.host.warn("cluster_version_too_low", version=str(version.current), next_step=advice)
 
     def _ask_all(self) -> None:
         """Ask all members; the last response triggers the decision. Does nothing while a round is open."""
