@@ -77,6 +77,7 @@ HOT = (
     "trimaran/member/parts/lease_timers.py",
     "trimaran/member/parts/overdue_leases.py",
     "trimaran/member/parts/elapsed_time.py",
+    "trimaran/member/parts/log_deadlines.py",
     "trimaran/member/parts/log_write.py",
     "trimaran/member/member.py",
     "trimaran/member/access/authorization.py",

@@ -45,13 +45,13 @@ groups:
           description: Check its disk and memory. state_damaged in its log gives the cause.
       - alert: TrimaranQuotaNearlyFull
         expr: >-
-          etcd_mvcc_db_total_size_in_bytes{job=~".*trimaran.*"}
+          (etcd_mvcc_db_total_size_in_use_in_bytes{job=~".*trimaran.*"} - trimaran_droppable_history_bytes)
           / (etcd_server_quota_backend_bytes{job=~".*trimaran.*"} > 0) > 0.8
         for: 10m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its quota."
-          description: Compact or delete keys (see trimaran usage), or raise --quota-backend-bytes.
+          description: Delete keys (see trimaran usage), compact if the member keeps all history, or raise --quota-backend-bytes.
       - alert: TrimaranRequestsFailing
         expr: >-
           sum by (job, instance) (rate(grpc_server_handled_total{job=~".*trimaran.*", grpc_type="unary",

@@ -251,6 +251,15 @@ class AskableLog(SharedLog, Protocol):
     def ask_read(self, after: int) -> PendingCall | None: ...
 
 
+@runtime_checkable
+class TimedLog(SharedLog, Protocol):
+    """A log with a clock of its own. Without one, the TTLs of leases and keys stand still while no member runs."""
+
+    def clock(self) -> float:
+        """The log's time of day at some moment during the call, in Unix seconds. Called on the thread of `read`."""
+        ...
+
+
 @dataclass(frozen=True, slots=True)
 class SharedLogOptions:
     """The kernel's settings for a shared log. `options` is the plugin's own table, as an `options_type` object."""

@@ -36,6 +36,7 @@ from trimaran.member.parts.elapsed_time import ElapsedTime
 from trimaran.member.parts.leader_requests import LeaderRequests
 from trimaran.member.parts.lease_expiry import LeaseExpiry
 from trimaran.member.parts.lease_timers import LeaseTimers
+from trimaran.member.parts.log_deadlines import LogDeadlines
 from trimaran.member.parts.log_write import LogWrite
 from trimaran.member.parts.overdue_leases import OverdueLeases
 from trimaran.member.parts.peer_conditions import PeerConditions
@@ -147,7 +148,11 @@ class Member(MemberCore):
         self.peer_conditions = PeerConditions(self, self.peer_rpcs, self.heard_at)
         self.lease_timers = LeaseTimers(machine.lessor, now)
         self.overdue_leases = OverdueLeases(self.leader_requests, self.next_turn, self._leases_expired)
-        self.elapsed_time = ElapsedTime(self.leader_requests, self.lease_timers, self.overdue_leases, self.in_this_turn)
+        self.elapsed_time: ElapsedTime | LogDeadlines = (
+            ElapsedTime(self.leader_requests, self.lease_timers, self.overdue_leases, self.in_this_turn)
+            if self.host.log_clock is None
+            else LogDeadlines(self.leader_requests, self.lease_timers, self.host.log_clock)
+        )
         self.lease_expiry = LeaseExpiry(
             self.leader_requests,
             self.elapsed_time,

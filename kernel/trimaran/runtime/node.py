@@ -38,6 +38,7 @@ from trimaran.member.duties.publication import Publication
 from trimaran.member.duties.version_keeper import VersionKeeper
 from trimaran.member.member import Member
 from trimaran.member.parts.lease_expiry import LEASE_TICK_S, checkpoint_leases
+from trimaran.member.parts.log_deadlines import LogDeadlines
 from trimaran.member.pipeline.direct_reads import DirectReads
 from trimaran.member.services import cluster, kv, lease, watch
 from trimaran.metrics.family import Family
@@ -68,6 +69,8 @@ _STOP_S = 5.0
 #: How long opening and closing an embedded store wait for a compaction, which short runs would otherwise never finish.
 _COMPACT_AT_OPEN_S = 2.0
 _COMPACT_AT_CLOSE_S = 5.0
+#: How long a new leader of a shared log delays its start for the leases that have ended while no member was running.
+_EXPIRE_AT_OPEN_S = 10.0
 #: A tick of a busy member may be this late. Any further delay does not count against leases.
 _USUAL_LATENESS_S = 0.1
 _REPAIRING = "the member is repairing its state"
@@ -409,6 +412,19 @@ class Node(Failures):
             # If one of these fails, the regular check of the version and the next checkpoint make up for it.
             await wait_for(self.versions.raise_alone)
             await wait_for(member.elapsed_time.save_all)
+        if isinstance(member.elapsed_time, LogDeadlines):
+            await self._settle_shared_leases(member.elapsed_time)
+
+    async def _settle_shared_leases(self, deadlines: LogDeadlines) -> None:
+        """The leader ends them. A follower waits only briefly: after an outage, a leader that has kept running does not."""
+        member, overdue = self.member, deadlines.overdue()
+        with trio.move_on_after(_EXPIRE_AT_OPEN_S if member.is_leader else 2 * self.config.election_timeout_s):
+            for each in overdue:
+                # One that has lost its deadline was renewed in time.
+                while member.machine.lessor.get(each.id) is each and each.deadline is not None:  # noqa: ASYNC110
+                    await trio.sleep(LEASE_TICK_S / 10)
+        if self.config.is_embedded and member.lease_timers.primary:
+            await wait_for(deadlines.save_all)
 
     async def check_own_hash(self) -> None:
         """Compare this member's data with the others' before it serves clients. If it differs, it is repaired or stops."""
@@ -426,12 +442,15 @@ class Node(Failures):
             with trio.move_on_after(_COMPACT_AT_CLOSE_S):
                 await wait_for(self.space.when_idle)
         with trio.move_on_after(_STOP_S):
+            if self.host.log_clock is not None and len(self.member.machine.lessor):
+                await wait_for(self.host.log_clock.refresh)
             await wait_for(partial(checkpoint_leases, self.member.lease_expiry))
             await self._exchange.hand_over(self.config.election_timeout_s)
             self.member.end_streams(errors.Stopped())  # while their services can still undo their writes
             while self.member.proposals.has_undoable and self.member.expects_leader:
                 await trio.sleep(self.member.config.heartbeat_s)
                 self.member.end_streams(errors.Stopped())
+            await self._exchange.finish()
         # First stop accepting writes: under load there would always be more to save.
         self.member.stop(errors.Stopped())
         self._signal.set()

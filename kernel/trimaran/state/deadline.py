@@ -1,4 +1,4 @@
-"""The stored end of a lease, which tells a lone member how much of the TTL has passed while it was not running.
+"""The stored end of a lease, which tells how much of its TTL has passed while no member was running.
 
 The proposer reads the clocks, and the entry carries the result. Apply only stores it.
 """
@@ -23,7 +23,7 @@ class Deadline(NamedTuple):
     """One moment by two clocks: the time of day, which can jump, and the time since boot, which a reboot resets.
 
     `boot_ms` counts from the boot ID times BOOT_SPAN_MS, because a third field would need a new cluster version.
-    Release 0.6 wrote the ID 0.
+    Release 0.6 wrote the ID 0. Over a shared log, the second clock is that of the log: Unix milliseconds, with the ID 0.
     """
 
     unix_ms: int

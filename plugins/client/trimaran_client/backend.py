@@ -180,6 +180,10 @@ class Backend(Protocol):
         """The `timeout_s` of its options, for calls that make several requests."""
         return None
 
+    def find_outage(self) -> str:
+        """Why the store does not serve, if the client can tell; otherwise ""."""
+        return ""
+
     @property
     def detached_calls(self) -> DetachedCalls | None:
         """The interrupted calls that closing waits for; None if it waits for none."""
@@ -285,6 +289,9 @@ class View(Backend):
     @property
     def call_timeout_s(self) -> float | None:
         return self.inner.call_timeout_s
+
+    def find_outage(self) -> str:
+        return self.inner.find_outage()
 
     @property
     def detached_calls(self) -> DetachedCalls | None:

@@ -160,7 +160,7 @@ class Client(SessionClient):
         `timeout_s` and the attributes of the block's value are those of `lock`. Entering raises
         TimeoutError after `timeout_s`.
         """
-        return Permit(Session(self, ttl_s=ttl_s), name, limit, timeout_s)
+        return Permit(self.backend, Session(self, ttl_s=ttl_s), name, limit, timeout_s)
 
     def election(self, name: KeyLike) -> Election:
         """Return an election, which makes one of several processes the leader, and tells the others which one it is.
@@ -299,7 +299,7 @@ class Session(BaseSession):
 
     def semaphore(self, name: KeyLike, limit: int, *, timeout_s: float | timedelta | None = None) -> Permit:
         """Like `store.semaphore`, on this session's lease. A session may hold several permits."""
-        return Permit(nullcontext(self), name, limit, timeout_s)
+        return Permit(self.client.backend, nullcontext(self), name, limit, timeout_s)
 
     def election(self, name: KeyLike) -> Election:
         """Like `store.election`, but its campaigns use this session's lease."""

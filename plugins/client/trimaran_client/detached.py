@@ -33,7 +33,7 @@ from trimaran_client.closed import ClientClosed, running_loop
 from trimaran_client.forking import Process
 from trimaran_client.log_relay import LOG
 from trimaran_client.tasks import spawn, wait_uninterrupted
-from trimaran_client.timeouts import CLEAN_UP_S, GRACE_S, TIMEOUT_S, TIMER_SLACK_S, CallTimeout, ending_at, limit_s
+from trimaran_client.timeouts import CLEAN_UP_S, GRACE_S, TIMEOUT_S, TIMER_SLACK_S, ending_at, limit_s, no_response
 from trimaran_client.workers import Workers
 
 T = TypeVar("T")
@@ -353,7 +353,7 @@ async def detached(
             raise
     elif not await task.wait_shielded(limit_s(None)):
         await anyio.lowlevel.checkpoint_if_cancelled()
-        raise CallTimeout("no response in time; if the request is applied, it will be undone")
+        raise no_response(backend, "no response in time; if the request is applied, it will be undone")
     return task.take()
 
 
@@ -382,7 +382,7 @@ async def clean_up(
             error.add_note(f"{what} continues in the background")
         if is_interrupted or _is_cancelled():
             return None
-        raise CallTimeout(f"{what} got no response within {timeout_s:.2g} s, and continues in the background")
+        raise no_response(backend, f"{what} got no response within {timeout_s:.2g} s, and continues in the background")
     except ApiError as failed:
         if error is None:
             raise

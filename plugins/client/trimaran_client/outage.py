@@ -11,7 +11,7 @@ import anyio
 from trimaran.api.errors import ApiError, RequestTooManyRequests, StatusCode, StatusError, Stopped
 from trimaran_client.backend import Backend
 from trimaran_client.closed import ClientClosed
-from trimaran_client.timeouts import CLEAN_UP_S, CallTimeout, left_s
+from trimaran_client.timeouts import CLEAN_UP_S, left_s, no_response
 
 T = TypeVar("T")
 
@@ -68,7 +68,7 @@ async def until_known(backend: Backend, call: Callable[[], Awaitable[T]], repeat
                 raise
             await anyio.sleep(RETRY_S)
         else:
-            late = CallTimeout(f"no response within {patience_s:g} s; the request may have been applied")
+            late = no_response(backend, f"no response within {patience_s:g} s; the request may have been applied")
             if not repeats(late):
                 raise late
             patience_s *= 2

@@ -42,6 +42,8 @@ class HasTimeout(Protocol):
     @property
     def call_timeout_s(self) -> float | None: ...
 
+    def find_outage(self) -> str: ...
+
 
 class Deadline(DeadlineExceeded):
     """The call took longer than `timeout_s`; the message includes the last error. A write may have been applied."""
@@ -53,6 +55,15 @@ class CallTimeout(Deadline, TimeoutError):
 
 class WaitOver(Exception):
     """A recipe's wait has timed out. The recipe raises its own error instead."""
+
+
+def with_outage(text: str, outage: str) -> str:
+    return f"{text}; {outage}" if outage else text
+
+
+def no_response(backend: HasTimeout, text: str) -> CallTimeout:
+    """The error for a wait that has ended before its request has failed."""
+    return CallTimeout(with_outage(text, backend.find_outage()))
 
 
 def left_s() -> float:
@@ -67,7 +78,9 @@ def limit_s(timeout_s: float | None) -> float:
 def one_call(backend: HasTimeout, what: str, spent_s: float = 0) -> AbstractContextManager[None]:
     """Apply the backend's timeout, less `spent_s`, to the whole block. `what` names the call in the error."""
     limit = backend.call_timeout_s
-    return nullcontext() if limit is None else deadline(limit - spent_s, f"{what} took longer than {limit:g} s")
+    if limit is None:
+        return nullcontext()
+    return deadline(backend, limit - spent_s, f"{what} took longer than {limit:g} s")
 
 
 def shared_deadline(backend: HasTimeout, spent_s: float = 0, *, max_s: float = inf) -> AbstractContextManager[float]:
@@ -76,7 +89,7 @@ def shared_deadline(backend: HasTimeout, spent_s: float = 0, *, max_s: float = i
 
 
 @contextmanager
-def deadline(timeout_s: float, text: str) -> Iterator[None]:
+def deadline(backend: HasTimeout, timeout_s: float, text: str) -> Iterator[None]:
     """Limit the block's time, and raise CallTimeout with `text`. An earlier deadline around it still applies."""
     ends_at = SYSTEM.monotonic() + timeout_s
     with ending_at(min(ends_at, CALL_DEADLINE.get())), anyio.move_on_after(limit_s(None) + TIMER_SLACK_S) as scope:
@@ -87,7 +100,7 @@ def deadline(timeout_s: float, text: str) -> Iterator[None]:
                 raise
             raise CallTimeout(f"{text} ({error})") from error
     if scope.cancelled_caught:
-        raise CallTimeout(text if SYSTEM.monotonic() >= ends_at else "the call's deadline has passed")
+        raise no_response(backend, text if SYSTEM.monotonic() >= ends_at else "the call's deadline has passed")
 
 
 @contextmanager

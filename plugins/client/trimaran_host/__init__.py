@@ -12,6 +12,7 @@ sharing.py       listens in the data directory, and releases the locks of dead c
 server.py        `trimaran serve` as the host
 ports.py         the ports that a host holds
 closed_store.py  the settings of a host for commands
+default_cache.py the state cache of a host over a shared log
 succession.py    takes over from a running host
 rollback.py      hands the store back to an earlier release
 background.py    the background process

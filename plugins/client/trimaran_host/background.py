@@ -18,7 +18,7 @@ import pickle
 import signal
 import threading
 import time
-from contextlib import suppress
+from contextlib import AbstractAsyncContextManager, suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final, NoReturn
@@ -28,10 +28,11 @@ import trio
 import trimaran
 from trimaran.failures import StartupError, failures_of
 from trimaran.hooks.loader import Plugins
-from trimaran.node import ConfigError, NodeConfig
+from trimaran.node import ConfigError, Node, NodeConfig
 from trimaran_backup.launcher import FIRST_SNAPSHOT_S, Launcher
 from trimaran_client.file_locks import LockFile
 from trimaran_host.closed_store import guest_settings
+from trimaran_host.default_cache import open_with_cache
 from trimaran_host.ports import record_ports
 from trimaran_host.process import tune_process
 from trimaran_host.rollback import finish_downgrade, wait_for_rollback
@@ -183,7 +184,11 @@ class _Host:
         launcher = Launcher(
             serving.cancel, swaps=True, is_handing_over=self._is_handing_over, on_long_stop=self._on_long_stop
         )
-        async with run_node(None, log, lambda: resolved, launcher) as node:
+
+        def open_node(config: NodeConfig) -> AbstractAsyncContextManager[Node]:
+            return run_node(None, log, lambda: resolved._replace(config=config), launcher)
+
+        async with open_with_cache(open_node, resolved.config, run.path / "cache", log) as node:
             self._until_stop = serving
             self._watcher.is_member = lambda: is_clustered and not is_alone(node)
             gc.freeze()

@@ -5,7 +5,7 @@ snapshots.py  its snapshots and trimming, paced by throttle.py
 view.py       the result of a read or an append
 schema.py     the tables and their migrations; format4.py has the procedures that members call
 session.py    a connection that is reopened after it broke, and deadline.py, which limits each call
-servers.py    finds the primary; dial.py connects to one address
+servers.py    finds the primary; dial.py connects to one address, and logins.py pauses after a refusal
 timeline.py   recognizes a primary that has been replaced
 dsn.py        validates the DSN
 errors.py     classifies errors as temporary or permanent

@@ -6,6 +6,7 @@ a port, a database or a parameter, and would print them. The syntax is libpq's (
 
 from __future__ import annotations
 
+import os
 import re
 from collections.abc import Mapping
 from typing import Final
@@ -17,7 +18,7 @@ from psycopg.pq import Conninfo
 
 from trimaran.hooks.order import SharedLogError
 
-#: A host that disappears is noticed after 10 seconds. The DSN may override these.
+#: A host that disappears is noticed after 10 seconds. The DSN and libpq's variables override these.
 _DEFAULTS: Final[Mapping[str, str]] = {
     "connect_timeout": "5",
     "target_session_attrs": "read-write",
@@ -49,10 +50,17 @@ def conninfo(dsn: str) -> str:
     if given is None:
         raise SharedLogError(_syntax_error(dsn))
     _check_addresses(given)
+    given = {name: value for name, value in from_environment().items() if name in _DEFAULTS} | given
     for name in _INTEGERS:
         if not re.fullmatch(r"\s*[+-]?[0-9]+\s*", given.get(name, "0")):
-            raise SharedLogError(f"the {name} parameter in the dsn option must be an integer")
+            raise SharedLogError(f"the {name} parameter in the dsn option, or its PG* variable, must be an integer")
     return make_conninfo("", **{**_DEFAULTS, **given})
+
+
+def from_environment() -> dict[str, str]:
+    """The parameters that libpq's variables set, such as `connect_timeout` from PGCONNECT_TIMEOUT."""
+    variables = {each.keyword.decode(): each.envvar.decode() for each in Conninfo.parse(b"") if each.envvar}
+    return {name: os.environ[variable] for name, variable in variables.items() if os.environ.get(variable)}
 
 
 def _parse(dsn: str) -> dict[str, str] | None:

@@ -11,7 +11,6 @@ every member, so members then turn them off and poll the log instead.
 from __future__ import annotations
 
 import secrets
-import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -39,6 +38,10 @@ from trimaran_postgresql.view import HEADER, checksum_of, decode_view
 
 #: Without notifications, the tables are read this often, in seconds.
 _POLL_S: Final = 0.05
+#: After this long without a new entry or a message, they are read less often. Renewals reach the leader by that poll, and
+#: a leader waits only one election timeout for those at other members, so it cannot be much slower.
+_IDLE_AFTER_S: Final = 10.0
+_IDLE_POLL_S: Final = 0.4
 #: The write load is heavy if a batch had this many entries within this time, in seconds.
 _BUSY_BATCH_ENTRIES: Final = 8
 _BUSY_S: Final = 0.1
@@ -48,6 +51,7 @@ _PAUSE_S: Final = 0.02
 _MESSAGE_TTL_S: Final = 60.0
 #: Messages are read at least this often, in seconds: their notification may be lost.
 _MESSAGES_POLL_S: Final = 0.5
+_CLOCK: Final = b"SELECT (extract(epoch FROM clock_timestamp()) * 1e6)::bigint"
 #: No message has a higher ID.
 _ID_MAX: Final = (1 << 63) - 1
 
@@ -62,10 +66,13 @@ class PostgresqlOptions:
     Attributes:
         dsn: a libpq URL, or `host=... dbname=...`. Missing parameters come from `PGPASSWORD` and similar variables.
         schema: the cluster's schema. Clusters that share a database need different schemas.
+        allow_async_replication: create a store although the DSN lists several servers, and `synchronous_standby_names`
+            is empty. A failover can then lose acknowledged writes.
     """
 
     dsn: str = field(default="", repr=False)
     schema: str = "trimaran"
+    allow_async_replication: bool = False
 
     def __post_init__(self) -> None:
         if not self.dsn:
@@ -84,8 +91,12 @@ def open_log(options: SharedLogOptions) -> SharedLog:
     servers = Servers(info, options.log)
     servers.timelines = _starting.setdefault(info, servers.timelines)
     session = Session(info, servers=servers)
+    needs_synchronous = servers.are_several and not own.allow_async_replication
+    new_cluster = secrets.randbits(62) | 1
     try:
-        cluster = session.run(lambda connection: prepare(connection, own.schema, secrets.randbits(62) | 1))
+        cluster = session.run(
+            lambda connection: prepare(connection, own.schema, new_cluster, needs_synchronous=needs_synchronous)
+        )
         session.run(lambda connection: add_chain(connection, own.schema))
         session.run(lambda connection: bind(connection, own.schema, cluster))
     finally:
@@ -113,6 +124,10 @@ class PostgresqlLog:
         # The newest message at some earlier time, and how far messages have been deleted.
         self._messages_at = (monotonic(), 0)
         self._messages_deleted = 0
+        # The newest entry seen, and when an entry or a message was last new. That ends a slow poll immediately.
+        self._last = 0
+        self._active_at = monotonic()
+        self._activated = Event()
         self._throttle = Throttle()
         self._closed = Event()
 
@@ -186,11 +201,18 @@ class PostgresqlLog:
         """The view lacks the data that this call has added: `own_bytes`."""
         batches = view.batches
         self._viewed_at = monotonic()
+        if view.last != self._last:
+            self._last = view.last
+            self._note_activity()
         if any(batch.count >= _BUSY_BATCH_ENTRIES for batch in batches if batch.last > after):
             self._busy_at = self._viewed_at
         if grown := own_bytes + sum([len(batch.data) for batch in batches]):
             self._throttle.grown(grown, self._viewed_at)
         return view
+
+    def clock(self) -> float:
+        [[microseconds]] = self._messaging.rows(_CLOCK)
+        return int.from_bytes(microseconds, signed=True) / 1e6
 
     # Messages between members.
 
@@ -223,14 +245,25 @@ class PostgresqlLog:
                 connection.execute(self._messaging.pinned(self._post_query), [receivers, messages])
 
         self._messaging.run(work)
+        self._note_activity()  # a response will follow
 
     # Waiting.
+
+    def _note_activity(self) -> None:
+        was_idle, self._active_at = self._is_idle, monotonic()
+        if was_idle:
+            self._activated.set()
+
+    @property
+    def _is_idle(self) -> bool:
+        return monotonic() > self._active_at + _IDLE_AFTER_S
 
     def wait(self, member: int, timeout_s: float) -> Sequence[bytes]:
         self._mailbox = f"trimaran_{self.cluster_id}_{member}"
         self._waiting.connect()
         if self._polls:
-            time.sleep(min(timeout_s, _POLL_S))
+            self._activated.clear()
+            self._activated.wait(min(timeout_s, _IDLE_POLL_S if self._is_idle else _POLL_S))
         elif not self._messages_due(timeout_s) and monotonic() < self._messages_read_at + _MESSAGES_POLL_S:
             return ()
         return self._new_messages(member)
@@ -240,7 +273,10 @@ class PostgresqlLog:
         self._messages_read_at = monotonic()
         # The next read continues after the newest message, even if IDs have gone back in a crash or a failover.
         self._messages_seen = int.from_bytes(rows[0][0])
-        return [data for _, number, data in rows if number]
+        messages = [data for _, number, data in rows if number]
+        if messages:
+            self._note_activity()
+        return messages
 
     def _messages_due(self, timeout_s: float) -> bool:
         """Wait until there may be messages, or until another member may have added something."""
@@ -270,7 +306,7 @@ class PostgresqlLog:
                 "order_polled",
                 reason="the server is behind a connection pooler, which may not deliver notifications",
                 interval_s=_POLL_S,
-                next_step="connect to the server directly for faster watches and less load",
+                next_step="if the server accepts direct connections, use those for faster watches and less load",
             )
         self._polls, self._notified, self._messages_read_at = self._waiting.pooled, False, -inf
         if not self._polls:

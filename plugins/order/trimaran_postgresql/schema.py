@@ -116,10 +116,11 @@ END $$
 """
 
 
-def prepare(connection: Connection[Any], schema: str, new_cluster: int) -> int:
+def prepare(connection: Connection[Any], schema: str, new_cluster: int, *, needs_synchronous: bool = False) -> int:
     """Create or migrate the tables, in one transaction. Returns the id of the cluster.
 
-    Raises SharedLogError for a newer format, and AwayError while the schema is being restored.
+    Raises SharedLogError for a newer format, and AwayError while the schema is being restored. `needs_synchronous`
+    applies only to a new log: Patroni turns synchronous replication off while no standby is fit, and then promotes none.
     """
     newest = max(SCRIPTS)
     while True:
@@ -130,10 +131,22 @@ def prepare(connection: Connection[Any], schema: str, new_cluster: int) -> int:
             raise SharedLogError(
                 f'the schema "{schema}" has format {found}; this build supports up to {newest}: upgrade trimaran'
             )
+        if not found and needs_synchronous:
+            _require_synchronous(connection)
         try:
             connection.execute(_migration(schema, found, new_cluster), prepare=False)
         except errors.SerializationFailure:
             continue  # another member was faster
+
+
+def _require_synchronous(connection: Connection[Any]) -> None:
+    [(standbys,)] = connection.execute("SELECT current_setting('synchronous_standby_names')").fetchall()
+    if not standbys:
+        raise SharedLogError(
+            "no store was created, because the dsn lists several servers, but replication is not synchronous: a failover "
+            "could lose acknowledged writes. Set synchronous_standby_names, or accept the loss with the option "
+            "allow_async_replication=true"
+        )
 
 
 def _inspect(connection: Connection[Any], schema: str) -> tuple[int, int]:

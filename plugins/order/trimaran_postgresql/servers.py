@@ -22,7 +22,9 @@ from trimaran.hooks.log import Logger
 from trimaran.hooks.order import AwayError, SharedLogError
 from trimaran_postgresql.deadline import Deadline
 from trimaran_postgresql.dial import UnreachableError, dial
+from trimaran_postgresql.dsn import from_environment
 from trimaran_postgresql.errors import explained
+from trimaran_postgresql.logins import Logins
 from trimaran_postgresql.timeline import Identity, Timelines, identify
 
 #: How often the servers other than the primary are probed, in seconds.
@@ -59,9 +61,16 @@ class Servers:
             self._parameters["target_session_attrs"] = "any"
         self.primary = ""
         self.timelines = Timelines()
+        self._logins = Logins()
         self._log = log
         self._server: Identity | None = None
         self._reported: set[frozenset[Identity]] = set()
+
+    @property
+    def are_several(self) -> bool:
+        """Whether the DSN or PGHOST lists several servers. The addresses of one name count as one."""
+        given = {**from_environment(), **self._parameters}
+        return any("," in str(given.get(name, "")) for name in ("host", "hostaddr"))
 
     def connect(self, cancelled: Callable[[], bool], watched: Callable[[Deadline], None], stalled: str = "") -> Link:
         """Raises SharedLogError if the servers that respond all refuse permanently, otherwise AwayError.
@@ -94,11 +103,12 @@ class Servers:
         watched: Callable[[Deadline], None],
     ) -> Link:
         """Raises AwayError if a newer timeline is known, or is found among the others."""
-        link = _open(attempt, self.timelines, cancelled, watched)
+        link = _open(attempt, self.timelines, self._logins, cancelled, watched)
         try:
             self.timelines.check(link.server, link.address)
             if (link.address, link.server) != (self.primary, self._server):
-                self._report({link.server: link.address} | self._probe(others, cancelled, watched))
+                # No pause applies here: a server that is left out may have the newer timeline.
+                self._report({link.server: link.address} | self._probe(others, Logins(), cancelled, watched))
                 watched(link.deadline)
                 self.timelines.check(link.server, link.address)
         except BaseException:
@@ -118,12 +128,17 @@ class Servers:
     def survey(self, cancelled: Callable[[], bool], watched: Callable[[Deadline], None]) -> None:
         """Look for a newer timeline, and for a second primary. Raises AwayError, SharedLogError."""
         attempts, primary = self._attempts(), self.primary
-        if found := self._probe((each for each in attempts if _address(each) != primary), cancelled, watched):
-            current = self._probe((each for each in attempts if _address(each) == primary), cancelled, watched)
-            self._report(current | found)
+        others = [each for each in attempts if _address(each) != primary]
+        if found := self._probe(others, self._logins, cancelled, watched):
+            own = [each for each in attempts if _address(each) == primary]
+            self._report(self._probe(own, self._logins, cancelled, watched) | found)
 
     def _probe(
-        self, attempts: Iterable[Mapping[str, Any]], cancelled: Callable[[], bool], watched: Callable[[Deadline], None]
+        self,
+        attempts: Iterable[Mapping[str, Any]],
+        logins: Logins,
+        cancelled: Callable[[], bool],
+        watched: Callable[[Deadline], None],
     ) -> dict[Identity, str]:
         """Record the timelines of these servers. Returns those that accept writes, with their addresses."""
         found = {}
@@ -131,7 +146,7 @@ class Servers:
             if cancelled():
                 break
             with suppress(AwayError, SharedLogError):
-                link = _open(attempt, self.timelines, cancelled, watched)
+                link = _open(attempt, self.timelines, logins, cancelled, watched)
                 link.close()
                 found[link.server] = link.address
         return found
@@ -194,10 +209,15 @@ def _address(attempt: Mapping[str, Any]) -> str:
 
 
 def _open(
-    attempt: Mapping[str, Any], timelines: Timelines, cancelled: Callable[[], bool], watched: Callable[[Deadline], None]
+    attempt: Mapping[str, Any],
+    timelines: Timelines,
+    logins: Logins,
+    cancelled: Callable[[], bool],
+    watched: Callable[[Deadline], None],
 ) -> Link:
     address = _address(attempt)
-    connection = dial(make_conninfo("", **attempt), address, timeout_from_conninfo(dict(attempt)), cancelled)
+    with logins.attempt(address):
+        connection = dial(make_conninfo("", **attempt), address, timeout_from_conninfo(dict(attempt)), cancelled)
     link = Link(connection, Deadline(connection.fileno()), address, pooled=False)
     try:
         watched(link.deadline)

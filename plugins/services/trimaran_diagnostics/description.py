@@ -53,6 +53,7 @@ _METRICS: Final = _COUNTERS | {
     "trimaran_backup_newest_timestamp_seconds",
     "trimaran_build_info",
     "trimaran_comparison_incomplete_seconds",
+    "trimaran_droppable_history_bytes",
     "trimaran_order_info",
     "trimaran_repairing",
     "trimaran_repairs_total",
@@ -137,7 +138,7 @@ def _settings(activity: Activity) -> dict[str, str]:
         "--max-request-bytes": str(config.max_request_bytes),
         "--max-txn-ops": str(config.max_txn_ops),
         "--auto-compaction-retention": f"{retention:.10g}{unit}" if retention else "0",
-        "--auto-compact-when-full": str(config.auto_compact_when_full).lower(),
+        "--auto-compact-when-full": str(config.member().compacts_when_full).lower(),
         "--auth-token": _name(config.auth_token).partition(",")[0] or "simple",  # its options follow the comma
         "--authorization": ",".join(map(_name, config.authorization)),
         "--admission": ",".join(map(_name, config.admission)) or "none",

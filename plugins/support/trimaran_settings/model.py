@@ -124,7 +124,7 @@ class NodeSettings(_PythonOnly, total=False):
         Help(
             "With --order postgresql or another shared log: a directory in which this member caches its state, to use "
             "less memory and restart faster. It may be deleted.",
-            shown="the state is in memory",
+            shown="the state is in memory, but a shared store caches it in its data directory",
         ),
     ]
     order: Annotated[OnePlugin[OrderPlugin], Help("Replication backend: raft or postgresql.")]
@@ -264,14 +264,14 @@ class NodeSettings(_PythonOnly, total=False):
         Help(
             "History to keep: 30m, 1h or a number of hours, or a number of revisions. 0 disables compaction.",
             None,
-            shown="0, but an embedded store drops history before it fills up",
+            shown="none: history is kept until it fills the store",
         ),
     ]
     auto_compact_when_full: Annotated[
         Boolean,
         Help(
-            "Drop the oldest history, even within the retention, if a write does not fit into the quota. Every voter must "
-            "allow it. It has no effect with a retention of 0, or over PostgreSQL."
+            "Drop the oldest history, even within the retention, if a write does not fit into the quota. To keep all "
+            "history, set this to false, or the retention to 0, on every member."
         ),
     ]
     auto_defragment: Annotated[
@@ -282,7 +282,7 @@ class NodeSettings(_PythonOnly, total=False):
         Help(
             "Clear the NOSPACE alarm automatically once less than 90 % of the quota is in use.",
             None,
-            shown="false, but true for an embedded store, or with --auto-compact-when-full",
+            shown="true, but false for a server that does not compact when full",
         ),
     ]
     watch_progress_notify_interval: Annotated[Duration, Help("Interval of progress notifications for idle watches.")]

@@ -121,7 +121,7 @@ def write_record(config: NodeConfig, protecting: list[str], lacking: list[str]) 
     """For a node that has started: its own settings, and the recorded protections that it is `lacking`. Raises OSError."""
     given = {name: getattr(config, name) for name in (*_VALUES, *_KINDS)}
     record = make_record(given, config.plugin_options, has_network=config.has_network)
-    if config.keeps_history or config.auto_compaction_retention:
+    if config.auto_compaction_retention or not config.member().compacts_when_full:
         record.settings["auto_compaction_retention"] = "0"  # the program's next run applies its retention
     if lacking and (earlier := _read(config.data_dir, may_be_outdated=True)):
         _carry_over(earlier, record, lacking)

@@ -19,7 +19,7 @@ def activation(member_id, alarm=pb.AlarmType.NOSPACE):
 
 @pytest.mark.parametrize(("enabled", "used", "cleared"), [(True, 899, True), (True, 900, False), (False, 0, False)])
 def test_alarm_clears_below_nine_tenths_of_the_quota(enabled, used, cleared):
-    plain = PlainMember(MemberConfig(quota_bytes=QUOTA, auto_disarm_nospace=enabled))
+    plain = PlainMember(MemberConfig(quota_bytes=QUOTA, auto_disarm_nospace=enabled, auto_compact_when_full=False))
     space_alarm.start(plain.member)
     plain.member.measured(QUOTA, QUOTA)
     assert plain.fails(PUT, pb.PutRequest(key=b"k"))[1] == errors.NoSpace.text

@@ -8,7 +8,7 @@ import signal
 import socket
 import ssl
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, nullcontext
+from contextlib import ExitStack
 from urllib.request import urlopen
 
 import pytest
@@ -117,22 +117,18 @@ def test_members_are_embedded_without_edits(tmp_path):
         assert "stop all members first" in shell(tmp_path, "trimaran cluster restore prod", 1)
 
 
-@pytest.mark.parametrize("is_unanimous", [True, False])
-def test_history_fills_the_cluster_only_if_a_voter_lacks_the_setting(tmp_path, is_unanimous):
+def test_history_does_not_fill_the_cluster(tmp_path):
     shell(tmp_path, f"trimaran cluster init prod --port {free_ports(6)}")
     for file in tmp_path.glob("prod/m?/member.toml"):
-        text = f"quota-backend-bytes = {2 << 20}\n{file.read_text()}"
-        is_edited = file.parent.name == "m3" and not is_unanimous
-        file.write_text(text.replace("auto-compact-when-full = true", "") if is_edited else text)
+        file.write_text(f"quota-backend-bytes = {2 << 20}\n{file.read_text()}")
     with started(tmp_path / "prod") as runner:
         read_until(runner)
         with open_store_blocking(f"profile://{tmp_path}/prod/client") as store:
             first = store.put("k", b"first").revision
-            with nullcontext() if is_unanimous else pytest.raises(errors.NoSpace):
-                for _ in range(90):
-                    store.put("k", os.urandom(100_000))
-            with pytest.raises(errors.Compacted) if is_unanimous else nullcontext():
-                assert store.get("k", revision=first).value == b"first"
+            for _ in range(90):
+                store.put("k", os.urandom(100_000))
+            with pytest.raises(errors.Compacted):
+                store.get("k", revision=first)
 
 
 def test_member_remove_warns_that_the_member_rejoins(tmp_path):

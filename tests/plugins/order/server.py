@@ -202,7 +202,7 @@ def _listens(port: int) -> bool:
 
 
 def opened(dsn: str, schema: str = "trimaran") -> SharedLog:
-    return open_log(SharedLogOptions(KeptLog(), PostgresqlOptions(dsn, schema)))
+    return open_log(SharedLogOptions(KeptLog(), PostgresqlOptions(dsn, schema, allow_async_replication=True)))
 
 
 def answer(asked: PendingCall) -> View:

@@ -86,7 +86,7 @@ def test_a_lagging_standby_is_detected() -> None:
     """Members have applied, and clients have seen, what the new primary does not have."""
     with (
         postgres_pair(synchronous=False) as (primary, standby),
-        cluster_over(dsn_of(primary, standby), "ha") as cluster,
+        cluster_over(dsn_of(primary, standby), "ha", 3, "--order-option", "allow_async_replication=true") as cluster,
     ):
         client = cluster.client("m1")
         client.put(b"kept", b"1")

@@ -358,4 +358,4 @@ def test_a_pooler_that_shares_sessions_is_detected(postgres: Postgres) -> None:
         load.progress(300)
         load.judge()
         [reported] = events(cluster, "m1", "order_polled")
-        assert "connect to the server directly" in reported["next_step"]
+        assert "direct connections" in reported["next_step"]

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import subprocess
-from contextlib import closing
+from contextlib import closing, suppress
 
 import psycopg
 import pytest
@@ -172,7 +172,12 @@ def test_a_restore_to_an_older_timeline_needs_a_restart_and_one_into_another_sys
         dump = subprocess.check_output([postgres_programs() / "pg_dump", "-n", "trimaran", old.dsn()])
         restore = [postgres_programs() / "psql", "-1", "-v", "ON_ERROR_STOP=1", "-f", "-", other.dsn()]
         subprocess.run(restore, input=dump, check=True, capture_output=True)
-        log.append(0, 1, 1, b"x")
+
+        def append():
+            with suppress(AwayError):  # that server has refused the role, and is tried again after a pause
+                return log.append(0, 1, 1, b"x")
+
+        wait_for("an append", append)
         assert marks(other) == [1]
 
 

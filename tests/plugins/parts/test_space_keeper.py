@@ -149,8 +149,8 @@ async def test_directory_without_its_own_stage_drops_history_only_for_a_write(op
 
 
 @pytest.mark.parametrize("retention", [None, "24h", "1h", "0"])
-async def test_server_with_the_setting_drops_history_only_for_a_write_that_does_not_fit(tmp_path, retention):
-    settings = {"auto_compact_when_full": True, "auto_compaction_retention": retention}
+async def test_server_drops_history_only_for_a_write_that_does_not_fit(tmp_path, retention):
+    settings = {"auto_compaction_retention": retention}
     async with runtime.open_node(make_config({"data_dir": tmp_path, "quota_backend_bytes": QUOTA, **settings})) as node:
         with client_of(node) as client:
             await write_versions(client, 1_200)
@@ -161,8 +161,10 @@ async def test_server_with_the_setting_drops_history_only_for_a_write_that_does_
             assert (node.member.store.compact_revision > 0) == (retention != "0")
 
 
-async def test_server_stays_full_and_its_directory_loses_nothing_under_a_larger_quota(opened, tmp_path):
-    config = make_config({"data_dir": tmp_path, "quota_backend_bytes": QUOTA})
+async def test_server_without_the_setting_stays_full_and_its_directory_loses_nothing_under_a_larger_quota(
+    opened, tmp_path
+):
+    config = make_config({"data_dir": tmp_path, "quota_backend_bytes": QUOTA, "auto_compact_when_full": False})
     async with runtime.open_node(config) as node:
         with client_of(node) as client:
             await write_versions(client, 1_200)
@@ -175,9 +177,26 @@ async def test_server_stays_full_and_its_directory_loses_nothing_under_a_larger_
         assert (await idle(client)).store.compact_revision < 0
 
 
-@pytest.mark.parametrize("retention", ["0", '"0"', '"1h"'])
-async def test_explicit_retention_keeps_history_until_the_program_compacts(opened, tmp_path, caplog, retention):
-    (tmp_path / "member.toml").write_text(f"auto-compaction-retention = {retention}\n")
+@pytest.mark.parametrize("retention", ["1h", 20, 100_000])
+async def test_retention_is_cut_short_only_if_it_does_not_fit(opened, caplog, retention):
+    mode = "periodic" if retention == "1h" else "revision"
+    async with opened(auto_compaction_mode=mode, auto_compaction_retention=retention) as client:
+        for _ in range(150):
+            await client.put("k", VALUE)
+    assert ("history_dropped" in caplog.text) == (retention != 20)
+
+
+@pytest.mark.parametrize(
+    "settings",
+    [
+        "auto-compaction-retention = 0",
+        'auto-compaction-retention = "0"',
+        "auto-compact-when-full = false",
+        'auto-compaction-retention = "1h"\nauto-compact-when-full = false',
+    ],
+)
+async def test_history_that_is_asked_for_stays_until_the_program_compacts(opened, tmp_path, caplog, settings):
+    (tmp_path / "member.toml").write_text(settings)
     async with opened(config_file=tmp_path / "member.toml") as client:
         await write_versions(client, 1_200)
         assert "Drop history with compact()" in str(await fill(client))

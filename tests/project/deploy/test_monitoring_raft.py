@@ -39,7 +39,7 @@ def test_every_query_has_data_and_failures_raise_their_alerts(tmp_path):
         cluster.wait_leader()
         # Each write waits for the reported size, which lags until its batch is saved; otherwise they could exceed the quota.
         while (size := stored_bytes(gateway)) < 0.85 * QUOTA_BYTES:
-            gateway.put(b"key", bytes(300_000))
+            gateway.put(b"key%d" % size, bytes(300_000))
             wait_for("the write is saved", lambda: stored_bytes(gateway) > size)
         degraded = ("TrimaranMemberDown", "TrimaranPeerUnreachable", "TrimaranQuotaNearlyFull")
         prometheus.wait_for_alerts(*degraded)

@@ -38,13 +38,13 @@ class SharedSettings:
 
     #: A Watch stream ends after this time, so that its client presents new credentials; 0 for never.
     stream_max_age_s: float = 0.0
-    #: Like an embedded member, it drops history for a write that does not fit, if all voters allow that.
-    auto_compact_when_full: bool = False
+    #: It drops history for a write that does not fit, unless it `keeps_history`.
+    auto_compact_when_full: bool = True
     #: An embedded or shared store, which has no operator and is often closed. No setting changes this.
     is_embedded: bool = False
-    #: The retention was set to 0, so even an embedded store never compacts.
+    #: The retention was set to 0, so the member never compacts by itself.
     keeps_history: bool = False
-    #: `auto_disarm_nospace` was set to false, so even an embedded store leaves the alarm raised.
+    #: `auto_disarm_nospace` was set to false, so the member leaves the alarm raised.
     keeps_alarm: bool = False
     #: The member stands in for a program that may run an older release, so it raises the version only to the floor.
     #: No setting changes this.
@@ -88,6 +88,10 @@ class MemberConfig(SharedSettings):
     auto_disarm_nospace: bool = False
     #: Whether it may have clients on other machines, directly or through other members.
     has_network: bool = True
+
+    @property
+    def compacts_when_full(self) -> bool:
+        return self.auto_compact_when_full and not self.keeps_history
 
     @property
     def has_retention(self) -> bool:

@@ -67,6 +67,8 @@ class MemberCore:
         self.linked_since: dict[int, float] = {}
         #: When the link to each member last broke.
         self.link_lost_at: dict[int, float] = {}
+        #: Over a shared log, which has no links that could break: the members that the log last named as running.
+        self.attending: frozenset[int] | None = None
         #: When this member last lost a leader.
         self.leader_lost_at = float("-inf")
         #: For how long it had known that leader.
@@ -82,14 +84,19 @@ class MemberCore:
 
     def lease_deadline(self, left_s: float, *, may_be_lock: bool = True) -> Deadline:
         """The deadline to store for a lease that has this much time left. Only a lock needs the boot ID."""
+        unix_ms = ceil((self.host.unix_time() + left_s) * 1000)
+        if (clock := self.host.log_clock) is not None:
+            return Deadline(unix_ms, ceil((clock.now() + left_s) * 1000))
         boot_id = self.host.boot_id if may_be_lock else 0
-        boot_ms = boot_id * BOOT_SPAN_MS + ceil((self.host.boot_time() + left_s) * 1000)
-        return Deadline(ceil((self.host.unix_time() + left_s) * 1000), boot_ms)
+        return Deadline(unix_ms, boot_id * BOOT_SPAN_MS + ceil((self.host.boot_time() + left_s) * 1000))
 
     @property
     def is_alone(self) -> bool:
         """Whether this is the only member, with a log of its own."""
         return len(self.machine.members) == 1 and self.order.consensus is not None
+
+    def is_reachable(self, peer: int) -> bool:
+        return peer in self.linked_since and (self.attending is None or peer in self.attending)
 
     @property
     def has_leader(self) -> bool:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Protocol
 
+from trimaran.member.base.log_clock import LogClock
 from trimaran.member.base.timers import Timers
 from trimaran.order import Role
 
@@ -11,6 +12,8 @@ from trimaran.order import Role
 class MemberHost(Protocol):
     #: Identifies the clock of `boot_time`: at most BOOT_ID_MAX, and 0 if unknown.
     boot_id: int
+    #: None unless the member has a shared log that tells the time.
+    log_clock: LogClock | None
 
     def wake(self) -> None:
         """Run a turn soon."""
@@ -51,6 +54,7 @@ class ManualHost:
     def __init__(self, timers: Timers) -> None:
         self._timers = timers
         self.boot_id = 0
+        self.log_clock: LogClock | None = None
 
     def now(self) -> float:
         return self._timers.now

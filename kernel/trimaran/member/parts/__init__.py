@@ -15,6 +15,7 @@ lease_entries.py    the entries that do so
 closed_time.py      what a lease has left after a lone member was not running
 overdue_leases.py   ends leases by elapsed time, before a request can see their keys
 elapsed_time.py     which leases follow elapsed time, and their stored deadlines
+log_deadlines.py    the same over a shared log, by its clock
 lease_expiry.py     the leader's work on leases
 applier.py          applies committed entries
 """

@@ -21,6 +21,9 @@ from trimaran.state.machine import Machine
 #: The year 2020. An earlier date must not shorten a stored deadline, or a machine that boots in 1970 would lose its leases
 #: when its clock is set.
 CLOCK_SET_SINCE_S: Final = 1_577_836_800
+#: Only a cluster, or etcd, would continue from the checkpoint of a lease that has a deadline. So on a lone member it may
+#: lag by this share of the TTL. Otherwise a store with 100,000 long-lived keys would log a gigabyte a day.
+CHECKPOINT_LAG: Final = 0.02
 
 
 class LastRun(NamedTuple):

@@ -20,7 +20,7 @@ from itertools import islice
 from math import ceil, inf
 from typing import Final
 
-from trimaran.member.parts.closed_time import CLOCK_SET_SINCE_S, LastRun, last_second, time_left_s
+from trimaran.member.parts.closed_time import CHECKPOINT_LAG, CLOCK_SET_SINCE_S, LastRun, last_second, time_left_s
 from trimaran.member.parts.leader_requests import LeaderRequests
 from trimaran.member.parts.lease_entries import CHECKPOINTS_PER_TICK, propose_checkpoints
 from trimaran.member.parts.lease_timers import LeaseTimers, checkpoint_interval
@@ -34,9 +34,6 @@ from trimaran.state.machine import ApplyResult
 WAKE_GRACE_S: Final = 60.0
 #: Clocks that have moved apart by less than this count as agreeing.
 _TOLERANCE_S: Final = 1.0
-#: Only a cluster, or etcd, would continue from the checkpoint of a lease that has a deadline. So on a lone member it may
-#: lag by this share of the TTL. Otherwise a store with 100,000 long-lived keys would log a gigabyte a day.
-_CHECKPOINT_LAG: Final = 0.02
 
 
 class ElapsedTime:
@@ -254,7 +251,7 @@ class ElapsedTime:
         if lease is None or lease.deadline is None or not self._is_alone or lease.id in self._unsaved:
             return False
         is_certain = self._is_saved(lease) and (lease.is_ttl or lease.remaining > 0)
-        return is_certain and self._checkpoint_lag_s(lease) <= max(lag_s, _CHECKPOINT_LAG * lease.ttl)
+        return is_certain and self._checkpoint_lag_s(lease) <= max(lag_s, CHECKPOINT_LAG * lease.ttl)
 
     def _checkpoint_lag_s(self, lease: Lease) -> float:
         return (lease.remaining or lease.ttl) - self.left_s(lease)

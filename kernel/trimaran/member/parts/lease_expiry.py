@@ -22,6 +22,7 @@ from trimaran.member.parts.lease_entries import (
     expiry_entries,
     propose_checkpoints,
 )
+from trimaran.member.parts.log_deadlines import LogDeadlines
 from trimaran.member.parts.peer_rpc_codec import PeerMethod, decode_numbers
 from trimaran.member.parts.peer_rpcs import PeerRpcs
 from trimaran.state.entry import Kind
@@ -42,7 +43,7 @@ class LeaseExpiry:
     def __init__(
         self,
         requests: LeaderRequests,
-        elapsed: ElapsedTime,
+        elapsed: ElapsedTime | LogDeadlines,
         peer_rpcs: PeerRpcs,
         confirm_leadership: Wait,
         next_turn: Wait,

@@ -53,7 +53,7 @@ class LeaseTimers:
         self._refreshes = 0
         #: How far `now` is behind the member's clock.
         self._stalled_s = 0.0
-        # For elapsed_time.py.
+        # For elapsed_time.py and log_deadlines.py.
         self.on_grant: Callable[[Lease], None] = _ignore
         self.on_renewal: Callable[[Lease], None] = _ignore
         self.on_demotion: Callable[[], None] = _ignore

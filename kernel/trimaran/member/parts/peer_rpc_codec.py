@@ -43,7 +43,7 @@ class PeerMethod(IntEnum):
     REACH = 18  # nothing -> the ids of the members that respond to the member, in hex, separated by spaces
     CONDITION = 19  # the caller's id, 64 bits, and the name of its condition -> nothing
     TOKEN_LOOKUP = 20  # tokens -> the user and auth revision of those that are known (trimaran_parts.users)
-    HISTORY = 21  # nothing -> whether the member lets others drop history to make space: yes or no
+    HISTORY = 21  # nothing -> whether the member drops history to make space: yes or no. Only 0.8 asks
 
 
 #: Calls on which leases and the quorum depend. They must not wait behind entries on a link.

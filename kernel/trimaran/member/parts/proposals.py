@@ -1,6 +1,6 @@
 """Waiting proposals: those not yet given to the order, and those that wait for the outcome of their entries.
 
-Owns their limits and deadlines, and raises the alarm when the space quota is reached. An embedded member first
+Owns their limits and deadlines, and raises the alarm when the space quota is reached. A member first
 holds a write that does not fit, while its `SpaceMaker` tries to free space.
 
 Every entry delays those behind it in the log. So only a window of clients' requests is in flight, and the others wait here,

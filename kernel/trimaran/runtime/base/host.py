@@ -8,6 +8,7 @@ from typing import Protocol
 import trio
 
 from trimaran.hooks.log import Logger
+from trimaran.member.base.log_clock import LogClock
 from trimaran.order import Role
 from trimaran.runtime.base.config import NodeConfig
 from trimaran.runtime.base.signal import Signal
@@ -44,6 +45,7 @@ class TrioHost:
         self.stopwatch = self.system.stopwatch
         self.boot_time = self.system.boot_time
         self.boot_id = self.system.boot_id
+        self.log_clock: LogClock | None = None
 
     def unix_time(self) -> float:
         return self.system.unix_time()

@@ -105,6 +105,10 @@ class PeerExchange(Protocol):
         """The member is stopping: let another one lead without waiting for a timeout."""
         ...
 
+    async def finish(self) -> None:
+        """After `hand_over`: wait for work that no other member would continue. The node limits the time."""
+        ...
+
 
 class Engine(Protocol):
     """One for each node. The node calls `configure`, `start` and `connect` once each, in this order."""

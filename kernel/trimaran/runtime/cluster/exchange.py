@@ -132,6 +132,9 @@ class Exchange:
         """Return the snapshot that the consensus wants to install."""
         return self._snapshots.claim(meta)
 
+    async def finish(self) -> None:
+        """Does nothing: the next leader repeats an interrupted transfer."""
+
     async def hand_over(self, patience_s: float) -> None:
         """A stopping leader transfers its leadership, so that the cluster does not wait for an election timeout."""
         consensus = self._consensus

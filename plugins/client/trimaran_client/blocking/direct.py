@@ -23,7 +23,7 @@ from trimaran_client.remote.backend import RemoteBackend
 from trimaran_client.remote.retrying import READ_ONLY, RetryVerdict, adjust_retry_safe, classify_error
 from trimaran_client.requests import Get, Op, reads_only
 from trimaran_client.threads.portal import ForkedClient, Portal
-from trimaran_client.timeouts import Deadline, ending_at
+from trimaran_client.timeouts import ending_at
 from trimaran_client.values import KeyValue, OpResult
 
 
@@ -86,20 +86,18 @@ class DirectBackend(View, RecordsFailures):
             if outcome is not None:
                 self._raise_unless_retried(outcome, path, ends_at - began, read_only=read_only)
         if monotonic() >= ends_at:
-            raise self._failed(Deadline(f"{path} has timed out"))
+            raise self._failed(caller.timed_out(f"{path} has timed out"))
         return call_in(portal, self._in_task, path, request, ends_at, read_only=read_only)
 
     def _raise_unless_retried(self, error: ApiError, path: str, timeout_s: float, *, read_only: bool) -> None:
         if self._pool.is_closed:
             raise ClientClosed from error
+        caller = self._remote.caller
         if error.code is StatusCode.DEADLINE_EXCEEDED and timeout_s < inf:
-            raise self._failed(Deadline(f"{path} took longer than {round(timeout_s, 3):g} s")) from error
+            raise self._failed(caller.timed_out(f"{path} took longer than {round(timeout_s, 3):g} s")) from error
         adjust_retry_safe(error, path)
-        if (
-            classify_error(error, read_only=read_only, has_user=self._remote.caller.tokens.has_user)
-            is RetryVerdict.RAISE
-        ):
-            raise self._failed(error)
+        if classify_error(error, read_only=read_only, has_user=caller.tokens.has_user) is RetryVerdict.RAISE:
+            raise self._failed(caller.explained(error))
 
     async def _in_task(self, path: str, request: bytes, ends_at: float, *, read_only: bool) -> bytes:
         try:

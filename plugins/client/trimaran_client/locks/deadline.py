@@ -14,6 +14,7 @@ from math import inf
 import anyio
 
 from trimaran.api.errors import ApiError
+from trimaran_client.backend import Backend
 from trimaran_client.base_client import BaseClient
 from trimaran_client.outage import is_outage
 from trimaran_client.requests import Get, prefix_bounds
@@ -37,11 +38,14 @@ def responding_s(timeout_s: float | None) -> float:
     return inf if timeout_s is None else max(timeout_s + GRACE_S, WAIT_DEADLINE_S_MIN)
 
 
-def responding_within(timeout_s: float | None, what: str, spent_s: float = 0) -> AbstractContextManager[None]:
+def responding_within(
+    backend: Backend, timeout_s: float | None, what: str, spent_s: float = 0
+) -> AbstractContextManager[None]:
     """The deadline of such a call. `what` as for `waiting_for`."""
     if timeout_s is None:
         return nullcontext()
-    return deadline(responding_s(timeout_s) - spent_s, f"{what} within {timeout_s:g} s: the cluster did not respond")
+    text = f"{what} within {timeout_s:g} s: the cluster did not respond"
+    return deadline(backend, responding_s(timeout_s) - spent_s, text)
 
 
 def wait_end(timeout_s: float | None) -> float:
@@ -66,7 +70,7 @@ async def waiting_for(timeout_s: float | None, what: str, client: BaseClient, pr
     `what` begins the message: "lock jobs was not acquired". The holder has the first key under `prefix`. If the cluster
     does not respond, the TimeoutError is also a DeadlineExceeded.
     """
-    with responding_within(timeout_s, what):
+    with responding_within(client.backend, timeout_s, what):
         ends_at = wait_end(timeout_s)
         try:
             try:

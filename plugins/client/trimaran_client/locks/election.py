@@ -194,7 +194,7 @@ class Campaign:
         if self._own is None:
             assert self._election.session is not None
             return await self._lead(self._election.session)
-        with responding_within(self._timeout_s, f"{self._election.what} was not won"):
+        with responding_within(self._own.client.backend, self._timeout_s, f"{self._election.what} was not won"):
             await self._own.__aenter__()
             try:
                 return await self._lead(self._own)

@@ -86,7 +86,10 @@ class LockBlock(ClaimBlock[Mutex]):
 
     async def __aenter__(self) -> Mutex:
         what = f"lock {self._name.decode(errors='backslashreplace')} was not acquired"
-        with self._lifetime.opening(), responding_within(self.timeout_s, what, self.attempt.spent_s):
+        with (
+            self._lifetime.opening(),
+            responding_within(self.client.backend, self.timeout_s, what, self.attempt.spent_s),
+        ):
             try:
                 await self._acquire(await self._open_session())
             except SessionLost:

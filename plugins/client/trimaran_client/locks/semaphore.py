@@ -13,6 +13,7 @@ from datetime import timedelta
 from functools import partial
 from types import TracebackType
 
+from trimaran_client.backend import Backend
 from trimaran_client.durations import seconds
 from trimaran_client.lifetime import Lifetime
 from trimaran_client.locks.claim import Claim
@@ -36,6 +37,7 @@ class Permit(Named):
 
     def __init__(
         self,
+        backend: Backend,
         session: AbstractAsyncContextManager[BaseSession],
         name: KeyLike,
         limit: int,
@@ -43,6 +45,7 @@ class Permit(Named):
     ) -> None:
         if limit <= 0:
             raise ValueError(f"limit must be positive, got {limit}")
+        self._backend = backend
         self._session = session
         self._name = encode_key(name)
         self._limit = limit
@@ -55,11 +58,13 @@ class Permit(Named):
         return self._name
 
     async def __aenter__(self) -> Claim:
-        with self._lifetime.opening(), responding_within(self._timeout_s, f"{self._what} was not acquired"):
+        with (
+            self._lifetime.opening(),
+            responding_within(self._backend, self._timeout_s, f"{self._what} was not acquired"),
+        ):
             ends_at = wait_end(self._timeout_s)
             async with AsyncExitStack() as stack:
                 session = await stack.enter_async_context(self._session)
-                self._backend = session.client.backend
                 claim = await enter_unique(session, self._name, LockLost, self._what)
                 stack.push_async_exit(partial(_release, claim))
                 try:

@@ -109,7 +109,7 @@ class Delivery(ClaimBlock[Job]):
         self._doer = self._doer or Doer(task_identity(), running_loop(), is_daemon=False)
         spent_s, what = self.attempt.spent_s, f"no job was taken from {self._name}"
         deadline = math.inf if self.timeout_s is None else anyio.current_time() + self.timeout_s - spent_s
-        with self._lifetime.opening(), responding_within(self.timeout_s, what, spent_s):
+        with self._lifetime.opening(), responding_within(self.client.backend, self.timeout_s, what, spent_s):
             try:
                 job = await retry_during_outage(self.client.backend, partial(self._take, deadline), deadline)
             except BaseException:

@@ -45,7 +45,10 @@ class QueuedValues:
         """See `Queue.dequeue`."""
         name, is_deleting = self._prefix.decode(errors="backslashreplace"), False
         try:
-            with responding_within(timeout_s, f"nothing was taken from {name}"), suppress(WaitOver):
+            with (
+                responding_within(self._client.backend, timeout_s, f"nothing was taken from {name}"),
+                suppress(WaitOver),
+            ):
                 ends_at, page = wait_end(timeout_s), await self._read_first(self._client.request)
                 while True:
                     if page.kvs:

@@ -67,6 +67,9 @@ class RemoteBackend(Backend):
     def call_timeout_s(self) -> float | None:
         return self.options.timeout_s
 
+    def find_outage(self) -> str:
+        return self.caller.find_outage()
+
     @property
     def detached_calls(self) -> DetachedCalls:
         return self.caller.detached_calls

@@ -37,7 +37,7 @@ from trimaran_client.remote.retrying import (
 from trimaran_client.remote.tokens import ClientToken
 from trimaran_client.system import SYSTEM
 from trimaran_client.tasks import Starter
-from trimaran_client.timeouts import CALL_DEADLINE, Deadline
+from trimaran_client.timeouts import CALL_DEADLINE, Deadline, with_outage
 from trimaran_client.values import KeyValue
 
 R = TypeVar("R")
@@ -101,6 +101,8 @@ class RemoteCaller:
         #: The paths of its successful calls that may have written.
         self.written: set[str] = set()
         self.cache: CachedReads | None = None
+        #: Says why the store does not serve, if the client can tell; otherwise "".
+        self.find_outage: Callable[[], str] = str
         self._closed = False
         self._is_replacing_token = False
         self._own_loop = OwnLoop()
@@ -123,6 +125,15 @@ class RemoteCaller:
         for channel in self._visited.values():
             channel.close()
         self.balancer.close()
+
+    def timed_out(self, text: str) -> Deadline:
+        return Deadline(with_outage(text, self.find_outage()))
+
+    def explained(self, error: ApiError) -> ApiError:
+        """Add the reason for an outage as a note, because programs may match the text of a member's error."""
+        if error.code is errors.StatusCode.UNAVAILABLE and (reason := self.find_outage()):
+            error.add_note(reason)
+        return error
 
     def metadata(self, *, require_leader: bool, is_login: bool = False) -> Metadata:
         """Build a call's metadata. The login itself (`is_login`) is sent without the token."""
@@ -328,7 +339,7 @@ class _Attempts(Generic[T]):
         if isinstance(self._last, NotSent) and not self._in_flight:
             return self._last
         last = f"; the last error was: {self._last}" if self._last is not None else ""
-        return Deadline(f"{self._path} took longer than {round(self.timeout_s, 3):g} s{last}")
+        return self._caller.timed_out(f"{self._path} took longer than {round(self.timeout_s, 3):g} s{last}")
 
     async def run(self, url: str | None) -> T:
         """Call the next endpoint, or only `url`."""
@@ -409,14 +420,14 @@ class _Attempts(Generic[T]):
             if error.code is errors.StatusCode.DEADLINE_EXCEEDED and self._ends_at is not None:
                 self._in_flight = True  # the server may still be working on it
                 raise self.timed_out() from error  # the server knows the time limit, and noticed it first
-            raise error
+            raise self._caller.explained(error)
         self._last = error
         if verdict is RetryVerdict.NEW_TOKEN:
             await self._new_token(token, error)
 
     def _check_final(self, *, alone: bool) -> None:
         if self._last is not None and is_final(self._last, alone=alone, require_leader=self._options.require_leader):
-            raise self._last
+            raise self._caller.explained(self._last)
 
     async def _new_token(self, refused: str, error: ApiError) -> None:
         """Replace a refused token. Backs off from the second one on and eventually gives up, to avoid a flood."""

@@ -95,9 +95,11 @@ class Attachment(Participant):
                     await anyio.sleep(POLL_S)
         if self._was_served:  # its successor is taking over, and its calls wait for that
             return
+        reason = self.notices.outage() or (
+            "its host may be loading, waiting for its cluster, paused, or on another machine"
+        )
         raise obstacle or TimeoutError(
-            f"{self.run.data_dir} was not ready within {timeout_s:g} s (open_timeout_s): its host may be loading, "
-            f"waiting for its cluster, paused, or on another machine; see {self.run.log}"
+            f"{self.run.data_dir} was not ready within {timeout_s:g} s (open_timeout_s): {reason}; see {self.run.log}"
         )
 
     async def _wait_with_member(self, limit: anyio.CancelScope, timeout_s: float | None) -> None:

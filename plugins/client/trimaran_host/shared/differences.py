@@ -31,8 +31,6 @@ from trimaran_host.shared.terms import (
 from trimaran_settings.backup_mark import is_unrelated_to_backup
 from trimaran_settings.protections import BACKUP, BACKUP_KEY, forget_command
 
-#: A server behaves as if it had these settings.
-_SERVER_DEFAULTS: Final = {"auto_compaction_retention": "'0'", "auto_disarm_nospace": "False"}
 #: Storage, encryption and access control: a program must not run for a moment with other values than it has asked for.
 #: `client_tls` occurs only in the terms of a 0.8 host.
 _UNSAFE: Final = re.compile(
@@ -54,12 +52,12 @@ class Difference(NamedTuple):
 
 def differences(own: Terms, running: Terms, named: Collection[str] = (), waived: Waived = ()) -> list[Difference]:
     """Compare two sets of terms. A program accepts a server's values, except for the settings that it has `named`."""
-    names, defaults, found = {*own.settings, *running.settings}, {}, []
+    names, found = {*own.settings, *running.settings}, []
     if running.is_server:
-        names, defaults = {*own.settings, *named} - {*LOG_SETTINGS, PLUGIN_CODE}, _SERVER_DEFAULTS
+        names = {*own.settings, *named} - {*LOG_SETTINGS, PLUGIN_CODE}
     elif running.version != own.version:
         found.append(Difference("trimaran", running.version, own.version))
-    sides = [{**defaults, **each.settings} for each in (running, own)]
+    sides = (running.settings, own.settings)
     # A background host has recorded its key, so a process that omits that cannot upload without it.
     may_omit_key = not running.is_server and BACKUP_KEY not in own.protections()
     needs_same_key = BACKUP in running.protections(waived) and BACKUP in own.protections() and not may_omit_key

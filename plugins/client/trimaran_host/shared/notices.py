@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import logging
 import os
+import re
 import threading
 from collections.abc import Mapping
 from datetime import datetime
@@ -20,11 +21,17 @@ from trimaran_client.system import SYSTEM
 from trimaran_host.shared.run_directory import RunDirectory
 
 _FILE: Final = "notices"
+#: Gives the reason why a shared log does not serve. It names hosts and roles, so only the clients on this machine get it.
+#: Each reason is a kind of its own, because the last may only be that a connection broke.
+_OUTAGE: Final = "order_not_reached"
+_OUTAGE_ENDS: Final = ("order_reached", "order_accepts_writes")
+_REASON: Final = re.compile(rf": {_OUTAGE} reason=(.*?)( next_step=.*)? \(on [\d-]+\)$")
+_REASONS_MAX: Final = 3
 #: The kinds that concern one request, connection or moment. All others are passed on, including those of plugins.
 PASSING: Final = frozenset({
     "accept_failed", "client_revoked", "connection_failed", "dead_client_not_released", "disk_resumed", "disk_stalled",
     "letter_refused", "limit_exceeded", "members_not_compared", "membership_change_refused", "message_dropped",
-    "no_space_cleared", "order_not_reached", "peer_accept_failed", "peer_refused", "peer_unreachable", "publish_failed",
+    "no_space_cleared", "peer_accept_failed", "peer_refused", "peer_unreachable", "publish_failed",
     "sign_ins_delayed", "slow_disk", "slow_network", "slow_request", "slow_turn", "snapshot_not_sent",
     "state_cache_discarded", "task_stalled", "tls_failed", "waiting_for_majority", "writes_stalled",
 })  # fmt: skip
@@ -53,6 +60,9 @@ class NoticeLog:
         self._log.info(event, **values)
         if (kind := _kind(_ENDED_BY.get(event, ""), values)) in self._lines:
             self._write(kind, None)
+        if event in _OUTAGE_ENDS:
+            for kind in [each for each in self._lines if each.startswith(_OUTAGE)]:
+                self._write(kind, None)
 
     def warning(self, event: str, **values: Any) -> None:
         self._log.warning(event, **values)
@@ -84,6 +94,8 @@ class NoticeLog:
 
 
 def _kind(event: str, values: Mapping[str, Any]) -> str:
+    if event == _OUTAGE:
+        return f"{event} {values.get('reason')}"
     return f"{event} {values.get('peer')}" if event == "member_down" else event
 
 
@@ -97,13 +109,22 @@ class NoticeReader:
             await anyio.sleep(_POLL_S)
             self.log_new()
 
-    def log_new(self) -> None:
+    def outage(self) -> str:
+        """Why the store's database does not serve; "" if the host knows no reason."""
+        matches = filter(None, map(_REASON.search, self._read()))
+        reasons = [match[1] for match in matches][-_REASONS_MAX:]
+        return f"the database does not serve: {'; '.join(reasons)}" if reasons else ""
+
+    def _read(self) -> list[str]:
         try:
-            lines = (self._run.path / _FILE).read_text("utf-8", "replace").split("\n")[:-1]
+            return (self._run.path / _FILE).read_text("utf-8", "replace").split("\n")[:-1]
         except FileNotFoundError:
-            return
+            return []
         except OSError as error:
-            lines = [f"the host's warnings cannot be read: {error}"]
+            return [f"the host's warnings cannot be read: {error}"]
+
+    def log_new(self) -> None:
+        lines = self._read()
         for line in lines:
             if line not in self._logged:
                 NODE_LOG.warning("%s: %s", self._run.data_dir, line)

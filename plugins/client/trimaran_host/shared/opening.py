@@ -126,6 +126,7 @@ class _SharedStore(connect):
                 self._attachment.notices.log_new()
             raise
         self._renewals.own = file
+        self._caller.find_outage = self._attachment.notices.outage
         self._attachment.notices.log_new()
         self._caller.tasks.start_soon(self._attachment.notices.follow)
         self._caller.tasks.start_soon(self._attachment.apply_pending)

@@ -1,7 +1,8 @@
 """The files through which a shared store's host and clients find each other, and see which of them are alive.
 
 They are in the *run directory*: the folder `trimaran.run` in the data directory. Only its owner and root can enter it,
-and it holds no data. Each process keeps a file locked, and the operating system releases that lock when the process dies.
+and it holds no data but a cache. Each process keeps a file locked, and the operating system releases that lock
+when the process dies.
 
     socket      the host listens here once its node is ready
     counters    a socket, see counters.py
@@ -17,6 +18,7 @@ and it holds no data. Each process keeps a file locked, and the operating system
     client-*    one for each client, named after its terms and locked while it is open; lists the leases that end with it
     guest-*     one for each command (guest.py); these two are called `joining` until they are locked
     host.log    the output of a background host
+    cache       see default_cache.py
     notices     see notices.py
     ports       the ports that the background host listens on
 

@@ -74,10 +74,6 @@ _JOINING: Final = """
 initial-cluster-state = "auto"
 initial-cluster-token = "{}"
 """
-_WHEN_FULL: Final = """\
-# If the quota is full sooner, drop the oldest history instead of refusing writes. Releases before 0.8 reject this setting.
-auto-compact-when-full = true
-"""
 _ENCRYPTED: Final = "wrapper.encrypted"
 
 
@@ -194,7 +190,7 @@ key-file = "{CONFIG_DIR}/server.key"
 {peers}
 # How far back `trimaran history` and `trimaran revert` can go without the backup.
 auto-compaction-retention = "24h"
-{_WHEN_FULL if chosen.transport else ""}
+
 # The leader archives every change. Use a directory or s3://BUCKET/PREFIX that all members share (docs/backup.md).
 backup-url = {json.dumps(chosen.backup_url, ensure_ascii=False)}
 backup-retention = "7d"

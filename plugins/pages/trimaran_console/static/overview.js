@@ -81,7 +81,7 @@ function charts() {
   const logWrites = "trimaran_shared_log_append_seconds_bucket" in readings.at(-1).metrics
     ? "trimaran_shared_log_append_seconds" : "etcd_disk_wal_fsync_duration_seconds";
   const quota = total(readings.at(-1).metrics, "etcd_server_quota_backend_bytes");
-  const stored = total(readings.at(-1).metrics, "etcd_mvcc_db_total_size_in_bytes");
+  const used = total(readings.at(-1).metrics, "etcd_mvcc_db_total_size_in_use_in_bytes");
   const names = Object.keys(readings.at(-1).lags);
   const times = readings.map(({ time }) => time);
   return [
@@ -97,7 +97,7 @@ function charts() {
     chart({ title: "State size", times, unit: BYTES,
       series: [{ name: "on disk", values: each((metrics) => total(metrics, "etcd_mvcc_db_total_size_in_bytes")) },
         { name: "in use", values: each((metrics) => total(metrics, "etcd_mvcc_db_total_size_in_use_in_bytes")) }],
-      note: quota ? `${percent.format(stored / quota)} of the ${size(quota)} quota` : "No quota" }),
+      note: quota ? `${percent.format(used / quota)} of the ${size(quota)} quota` : "No quota" }),
     chart({ title: "Member lag, in log entries", times, unit: COUNT,
       series: names.map((name) => ({ name, values: readings.map(({ lags }) => lags[name] ?? null) })) }),
     chart({ title: "Watches", times, unit: COUNT,

@@ -22,6 +22,7 @@ from trimaran.metrics.peer import PeerMetrics
 from trimaran.mvcc.values import UNLIMITED
 from trimaran.platforms import resource
 from trimaran.runtime.links.peer import QUEUE_MESSAGES_MAX
+from trimaran_parts.upkeep.space_usage import droppable_bytes
 from trimaran_support.log_output import dropped_lines
 
 if TYPE_CHECKING:
@@ -189,6 +190,11 @@ def _store(node: Node) -> Iterator[Family]:
         "etcd_mvcc_db_total_size_in_use_in_bytes",
         "Size of the part of the state on disk that is in use, in bytes.",
         member.used_bytes,
+    )
+    yield gauge(
+        "trimaran_droppable_history_bytes",
+        "Estimated size of the history that is dropped when a write needs the space, in bytes.",
+        droppable_bytes(member),
     )
     for name, what, value in (
         ("range", "Number of Range operations, including those in transactions.", metrics.ranges),

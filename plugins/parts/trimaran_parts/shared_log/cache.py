@@ -34,7 +34,7 @@ from trimaran.runtime.base.config import ConfigError, NodeConfig
 from trimaran.runtime.storage.checked_state import CheckedState
 from trimaran.runtime.storage.stores import Stores, leftover_data, storage_options
 from trimaran.state import meta
-from trimaran_parts.shared_log.cache_directory import CacheDirectory
+from trimaran_parts.shared_log.cache_directory import FAILED, CacheDirectory
 from trimaran_parts.shared_log.progress import Progress, decode_progress
 
 T = TypeVar("T")
@@ -42,8 +42,6 @@ T = TypeVar("T")
 #: The bucket with this member's progress. It is not part of the replicated state, so snapshots omit it.
 BUCKET: Final = "stateCache"
 _KEY: Final = b"progress"
-#: A file with this name in the store's directory makes the next start discard the cache.
-_FAILED: Final = "failed"
 _DAMAGE: Final = (StorageCorruptError, StorageForeignError)
 
 
@@ -85,7 +83,7 @@ class StateCache(ForwardingState):
         store = self._directory.find_store()
         if store is None:
             return None
-        if (store / _FAILED).exists():
+        if self._directory.has_failed():
             raise StorageError("it failed while it was last used")
         self._open(store)
         stored = self.get(BUCKET, _KEY)
@@ -148,7 +146,7 @@ class StateCache(ForwardingState):
         """Make `check` raise, and the next start discard the cache. May be called on any thread."""
         self._failure = self._failure or error
         try:
-            (self._store / _FAILED).touch()
+            (self._store / FAILED).touch()
         except OSError as problem:
             self._log.warning("state_cache_not_marked", error=str(problem), next_step=f"delete {self.path}")
 

@@ -22,6 +22,8 @@ from trimaran.hooks.storage import StorageError, StorageForeignError, StorageLoc
 
 #: Increases with any change of what cache.py and progress.py store. A cache of another format is discarded.
 FORMAT: Final = 3
+#: A file with this name in the store's directory makes the next start discard the cache.
+FAILED: Final = "failed"
 _STORE: Final = re.compile(r"trimaran-state-(\d+)-[0-9a-f]{16}")
 
 
@@ -69,13 +71,21 @@ class CacheDirectory:
             raise StorageError(f"{stores[0].name} does not have format {FORMAT}: another release wrote it")
         return stores[0] if stores else None
 
-    def new_store(self, number: int) -> Path:
-        """Delete the cache, and return the path for a new store. `number` is 64 random bits. Raises OSError."""
+    def has_failed(self) -> bool:
+        """Whether a member has marked the cache as unusable. Raises OSError."""
+        return any((store / FAILED).exists() for store in self._stores())
+
+    def clear(self) -> None:
+        """Delete the cache. Raises OSError."""
         for store in self._stores():
             if store.is_symlink() or not store.is_dir():
                 store.unlink()
             else:
                 shutil.rmtree(store)
+
+    def new_store(self, number: int) -> Path:
+        """Delete the cache, and return the path for a new store. `number` is 64 random bits. Raises OSError."""
+        self.clear()
         return self.path / f"trimaran-state-{FORMAT}-{number:016x}"
 
     def close(self) -> None:

@@ -225,7 +225,9 @@ class SharedOrder:
         self._saving = False
         #: Save a snapshot as soon as possible, even as a follower.
         self.snapshot_requested = False
-        self._saved = start.snapshot_index
+        #: The index of the last snapshot that was saved, and of the last that was begun. The state cache records the
+        #: latter, since a short run applies nothing after its save. That is safe, as only a saved snapshot leads to a trim.
+        self._saved = self._begun = start.snapshot_index
 
     def begin(self, owner: SharedOwner) -> None:
         self._owner = owner
@@ -273,9 +275,7 @@ class SharedOrder:
         self._wait()
         if self._load_again and self._load_backoff.over(self._ticks):
             self._load()
-        if self._snapshot_due:
-            self._saving, self.snapshot_requested = True, False
-            self._owner.save_snapshot()
+        self.save_if_due()
 
     def has_ready(self) -> bool:
         return bool(
@@ -315,7 +315,8 @@ class SharedOrder:
         self.end = self._applied = position = self._loaded.position
         self._earlier = deque([position], EARLIER_BATCHES_MAX)
         self.commit = position.index
-        self._saved, self._snapshot_bytes, self._bytes_since = position.index, self._loaded.size_bytes, 0
+        self._saved = self._begun = position.index
+        self._snapshot_bytes, self._bytes_since = self._loaded.size_bytes, 0
         self._loaded, self._installing, self._loading, self._offering = None, 0, False, False
         self._read()
 
@@ -329,7 +330,7 @@ class SharedOrder:
         self._applied = end if end.index == index else ChainedPosition(index, end.term, end.mark, chain_of(end))
         if self.on_progress is not None:
             earlier = () if chain_of(end) else tuple(self._earlier)
-            self.on_progress(Progress(self._applied, self._saved, self._snapshot_bytes, self._bytes_since, earlier))
+            self.on_progress(Progress(self._applied, self._begun, self._snapshot_bytes, self._bytes_since, earlier))
 
     @property
     def append_durations_s(self) -> Histogram:
@@ -568,6 +569,12 @@ class SharedOrder:
     def is_saving(self) -> bool:
         return self._saving
 
+    def save_if_due(self) -> None:
+        if self._snapshot_due:
+            self._saving, self.snapshot_requested = True, False
+            self._begun, self._bytes_since = self._applied.index, 0
+            self._owner.save_snapshot()
+
     @property
     def _snapshot_due(self) -> bool:
         if self._saving or self._loading:
@@ -580,7 +587,6 @@ class SharedOrder:
 
     def save(self, position: Position, snapshot: StateSnapshot) -> None:
         """Save a snapshot of the state at `position`, and close it. Then trim the log up to the previous one."""
-        self._bytes_since = 0
         job = partial(save_snapshot, self._log, position, snapshot)
         self._jobs.snapshot.submit(job, partial(self._have_saved, position))
 

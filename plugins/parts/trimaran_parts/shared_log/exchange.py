@@ -35,6 +35,7 @@ _ABSENT_MAX: Final = 5
 _QUIET_S: Final = 10.0
 #: The size of the records that may wait for the state cache before the member reads the log more slowly.
 _BACKLOG_BYTES: Final = 16 * 1024 * 1024
+_SAVED_POLL_S: Final = 0.01
 
 
 class SharedExchangeOwner(Protocol):
@@ -74,7 +75,7 @@ class SharedExchange:
         if store_work.wrappers.formats:
             store_work.defragment = self._rewrite if cache is None else self._rewrite_with_cache
         order.is_backlogged = self._is_backlogged
-        order.is_absent = lambda: self._member.is_reloading
+        order.is_absent = lambda: self._leaving or self._member.is_reloading
         order.begin(self)
 
     def _is_backlogged(self) -> bool:
@@ -129,6 +130,7 @@ class SharedExchange:
 
     async def hand_over(self, patience_s: float) -> None:
         """Leave the list of members, and let another one take over immediately."""
+        self._order.save_if_due()  # a short run may have had no tick since its writes
         self._leaving = True
         left = trio.Event()
         self._member.propose(Kind.DEPART, _departure(self._member.id), lambda _: left.set())
@@ -137,6 +139,11 @@ class SharedExchange:
             gone = trio.Event()
             self._order.leave(gone.set)
             await gone.wait()
+
+    async def finish(self) -> None:
+        """Wait for the snapshot and the trim. Otherwise a log that only short runs use would grow forever."""
+        while self._order.is_saving:  # noqa: ASYNC110 - once per stop
+            await trio.sleep(_SAVED_POLL_S)
 
     # For the order (order.SharedOwner).
 
@@ -151,6 +158,7 @@ class SharedExchange:
                 self._owner.in_turn(partial(self._member.receive_rpc, message))
 
     def alive(self, members: Sequence[int]) -> None:
+        self._member.attending = frozenset(members)
         absent = [each.id for each in self._member.machine.members.all() if each.id not in members]
         self._absent = {member: self._absent.get(member, 0) + 1 for member in absent}
         if self._member.is_leader:

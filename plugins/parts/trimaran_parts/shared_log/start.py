@@ -17,11 +17,15 @@ import trio
 from trimaran.disk.datadir import is_used
 from trimaran.hooks.loader import Plugins, make_options
 from trimaran.hooks.log import Logger
-from trimaran.hooks.order import AwayError, Position, SharedLog, SharedLogError, SharedLogOptions, View
+from trimaran.hooks.order import AwayError, Position, SharedLog, SharedLogError, SharedLogOptions, TimedLog, View
+from trimaran.member.base.log_clock import LogClock
+from trimaran.member.base.steps import Steps, run
 from trimaran.member.member import Member
+from trimaran.member.waits import later
 from trimaran.metrics.family import Family, counter, histogram
 from trimaran.order import ConfState, SnapshotMeta
 from trimaran.runtime.base.config import NEW, NodeConfig
+from trimaran.runtime.base.host import TrioHost
 from trimaran.runtime.base.jobs import StoreJobs
 from trimaran.runtime.base.system import SYSTEM
 from trimaran.runtime.base.worker import Worker
@@ -46,6 +50,8 @@ T = TypeVar("T")
 
 #: Interval between attempts to reach the log, in seconds.
 _AGAIN_S = 1.0
+#: Interval between readings of the log's clock, in seconds.
+_CLOCK_S = 10.0
 
 
 class SharedLogEngine:
@@ -96,6 +102,8 @@ class SharedLogEngine:
             unwrapped = await _reached(workers[0], open_wrapped, log)
             [shared] = opened
             machine, start, event = await _first_state(resources, shared, unwrapped, workers[3], self._cache)
+            if isinstance(unwrapped, TimedLog):
+                resources.host.log_clock = await self._start_clock(unwrapped, workers[1], resources.host)
             own_id = random.getrandbits(63) | 1
             order = SharedOrder(
                 own_id,
@@ -118,12 +126,28 @@ class SharedLogEngine:
             if self._cache is not None and self._cache.was_damaged:
                 member.metrics.repairs += 1
                 log.info("repair_finished", index=machine.applied_index)
+            if resources.host.log_clock is not None:
+                run(_follow_clock(member, resources.host.log_clock))
             del machine  # a snapshot may replace it, and must be able to free it
             yield member
         finally:
             if order is not None:
                 order.stop()
             await _close(opened, workers)
+
+    async def _start_clock(self, timed: TimedLog, worker: Worker, host: TrioHost) -> LogClock:
+        def first_reading() -> tuple[float, float, float]:
+            return host.boot_time(), host.unix_time(), timed.clock()
+
+        def answered(done: Callable[[float | None], None], result: float | Exception) -> None:
+            if isinstance(result, Exception):
+                self._order.call_failed(result)
+                done(None)
+            else:
+                done(result)
+
+        reading = await _reached(worker, first_reading, host.log)
+        return LogClock(host.boot_time, *reading, lambda done: worker.submit(timed.clock, partial(answered, done)))
 
     def connect(self, node: EngineOwner, _resources: Resources, store_work: StoreWork) -> SharedExchange:
         self._exchange = SharedExchange(node, self._order, store_work, self._cache)
@@ -178,12 +202,22 @@ async def _reached(worker: Worker, job: Callable[[], T], log: Logger) -> T:
     logged = ""
     while True:
         try:
-            return await worker.run(job)
+            result = await worker.run(job)
         except AwayError as error:
             if str(error) != logged:
                 logged = str(error)
                 log.warning("order_not_reached", reason=logged, next_step="the member retries every second")
+        else:
+            if logged:
+                log.info("order_reached")
+            return result
         await trio.sleep(_AGAIN_S)
+
+
+def _follow_clock(member: Member, clock: LogClock) -> Steps:
+    while member.stopped is None:
+        yield later(member, _CLOCK_S)
+        yield clock.refresh
 
 
 async def _first_state(

@@ -2,6 +2,6 @@
 
 Damage: `corruption` and `verdict` find it, `recovery` takes the member out of service, and `repair_policy`, `repair` and
 `repair_link` replace its state. Space: `auto_compaction`, `space_alarm`, `reclaim`, and for an embedded store
-`space_keeper`, with `history_policy`, `history_consent`, `history_stage` and `space_usage`.
+`space_keeper`, with `history_policy`, `history_stage` and `space_usage`.
 Members: `absence`, `promotion`, `reach`.
 """

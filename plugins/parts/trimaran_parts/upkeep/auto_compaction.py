@@ -43,7 +43,8 @@ def start(member: Member, schedule: Schedule | None = None) -> None:
         begin = ByRevision(member, int(config.auto_compaction_retention)).check
     else:
         begin = Periodic(member, config.auto_compaction_retention, schedule).begin
-    if config.is_embedded and member.is_alone:  # its run may end before the first tick, which `once_led` would wait for
+    may_run_briefly = config.is_embedded and (member.is_alone or member.order.consensus is None)
+    if may_run_briefly:  # it may end before the first tick, which `once_led` would wait for
         member.propose(*NOTHING, lambda _: once_led(member, begin))
     else:
         once_led(member, begin)

@@ -1,8 +1,8 @@
-"""Clears the NOSPACE alarm once there is enough space again, if the configuration asks for that or the store is embedded.
+"""Clears the NOSPACE alarm once there is enough space again, unless the member is set to leave it.
 
 Each member decides about its own alarm, because stores differ in size. The leader also decides about those of members
 that have left the cluster or are down, so that a minority cannot block writes. If one returns full, the next write
-through it raises its alarm again. Without the setting, an embedded leader leaves the alarm of a member that is down.
+through it raises its alarm again.
 """
 
 from __future__ import annotations
@@ -13,7 +13,6 @@ from trimaran.api.messages import AlarmRequest, AlarmType
 from trimaran.member.base.steps import Steps, run
 from trimaran.member.waits import later, proposal
 from trimaran.state.entry import Kind
-from trimaran_parts.upkeep.history_consent import compacts_when_full
 
 if TYPE_CHECKING:
     from trimaran.member.member import Member
@@ -31,11 +30,11 @@ def start(member: Member) -> None:
 def is_automatic(member: Member) -> bool:
     """Whether the alarm is disarmed automatically.
 
-    By default, one that a program has raised stays until its embedded store closes.
+    By default, a member leaves an alarm that a client has raised through it, until it restarts.
     """
     config = member.config
     is_kept = config.keeps_alarm or member.proposals.is_alarm_manual
-    makes_space = config.is_embedded or (compacts_when_full(config) and member.order.consensus is not None)
+    makes_space = config.is_embedded or config.compacts_when_full
     return config.auto_disarm_nospace or (makes_space and not is_kept)
 
 
@@ -61,7 +60,10 @@ def has_space(member: Member) -> bool:
     return quota <= 0 or member.used_bytes < CLEARED_BELOW * quota
 
 
+def is_absent(member: Member, owner: int) -> bool:
+    """Whether another member cannot clear its own alarm, because it is down or has left."""
+    return owner != member.id and not (owner in member.machine.members and member.is_reachable(owner))
+
+
 def _is_responsible(member: Member, owner: int) -> bool:
-    is_down = member.order.consensus is not None and owner not in member.linked_since
-    is_absent = owner not in member.machine.members or (is_down and member.config.auto_disarm_nospace)
-    return owner == member.id or (member.is_leader and is_absent)
+    return owner == member.id or (member.is_leader and is_absent(member, owner))

@@ -1,6 +1,6 @@
-"""Does for an embedded store what an operator would: drops history, and makes a full store writable again.
+"""Does what an operator would: drops history, and makes a full store writable again.
 
-A server with `auto_compact_when_full` gets the same, but drops history only for a write that does not fit.
+Only a lone embedded store drops history before it is full.
 
 It is idle, or in a round. A round begins when history_policy.py asks for a compaction, or when a write is held because it
 does not fit (member/parts/proposals.py). It measures the store and takes the first step that applies, until none does:
@@ -9,12 +9,13 @@ does not fit (member/parts/proposals.py). It measures the store and takes the fi
     2. wait for a compaction that is in progress       5. refuse the write
     3. compact
 
-A member of a cluster compacts only for a held write, and only if the voters consent (history_consent.py). It proposes that
-itself, even as a follower, because only it knows the write and the size of its own store.
+A member of a cluster compacts only for a held write, or for its own alarm, which blocks the writes of all members. It
+proposes that itself, even as a follower, because only it knows the write and the size of its own store.
 """
 
 from __future__ import annotations
 
+from math import ceil
 from typing import Final
 
 from trimaran.api.errors import ApiError, Compacted
@@ -23,12 +24,12 @@ from trimaran.member.base.condition import Use
 from trimaran.member.base.config import AutoCompactionMode
 from trimaran.member.base.steps import Resume, Steps, run
 from trimaran.member.member import Member
+from trimaran.member.parts.peer_rpc_codec import PeerMethod
 from trimaran.member.waits import proposal
 from trimaran.runtime.storage.stores import Stores, StoreWork
 from trimaran.state.entry import Kind
 from trimaran_parts.upkeep import space_alarm
 from trimaran_parts.upkeep.auto_compaction import awaits_watches, compact
-from trimaran_parts.upkeep.history_consent import Consent, compacts_when_full
 from trimaran_parts.upkeep.history_policy import Stage, history_to_keep, needs_warning
 from trimaran_parts.upkeep.history_stage import StageFile
 from trimaran_parts.upkeep.space_usage import (
@@ -55,8 +56,7 @@ class SpaceKeeper:
         self._member = member
         self._work = work
         self._file = StageFile(member, stores)
-        self._consent = Consent(member, stores)
-        self._is_enabled = member.config.is_embedded or compacts_when_full(member.config)
+        self._is_enabled = member.config.is_embedded or member.config.compacts_when_full
         #: The callbacks that wait for the end of the round; None while idle.
         self._round: list[Resume] | None = None
         #: The last compaction whose result has been saved and measured.
@@ -70,13 +70,14 @@ class SpaceKeeper:
 
     def start(self) -> None:
         member = self._member
-        if self._file.stage is Stage.BOUNDED and (
-            member.config.has_retention or not (member.config.is_embedded and self._may_act and member.is_alone)
-        ):
+        # A member of 0.8 drops no history, and so refuses writes, unless every voter says yes.
+        answer = b"yes" if member.config.compacts_when_full else b"no"
+        member.peer_rpcs.serve(PeerMethod.HISTORY, lambda _, done: done(answer))
+        if self._file.stage is Stage.BOUNDED and not (self._has_own_limits and self._may_act):
             self._file.change(Stage.GROWING)  # a later run without the setting must not drop what this one keeps
         if self._is_enabled:
             member.proposals.space = self
-            member.store.compacts_in_order = member.is_alone
+            member.store.compacts_in_order = member.is_alone and member.config.is_embedded
             member.timers.call_after(0.0, self._tick)
             self._report_positions()
 
@@ -90,20 +91,17 @@ class SpaceKeeper:
         return self._is_enabled and self.is_responsible() and member.allows(Use.OWN_WRITE)
 
     def is_responsible(self) -> bool:
-        return self._member.is_alone or self._consent.is_given
+        return self._member.is_alone or self._member.config.compacts_when_full
+
+    @property
+    def _has_own_limits(self) -> bool:
+        config = self._member.config
+        return self._member.is_alone and config.is_embedded and config.compacts_when_full and not config.has_retention
 
     @property
     def _stage(self) -> Stage:
         """INHERITED drops history only for a write that does not fit."""
-        config = self._member.config
-        has_own_limits = self._member.is_alone and config.is_embedded and not config.has_retention
-        return self._file.stage if has_own_limits else Stage.INHERITED
-
-    @property
-    def _obeys_retention(self) -> bool:
-        member = self._member
-        may_override = compacts_when_full(member.config) if member.is_alone else self._consent.is_given
-        return member.config.has_retention and not may_override
+        return self._file.stage if self._has_own_limits else Stage.INHERITED
 
     @property
     def _is_compacting(self) -> bool:
@@ -112,13 +110,13 @@ class SpaceKeeper:
     def _tick(self) -> None:
         if self._member.stopped is None:
             self._member.timers.call_after(0.0, self._tick)
-            self._consent.ask_new_links()
             self.check()
 
     def check(self) -> None:
         member = self._member
         self._warn()
-        is_ready = self._may_act and member.is_current and member.timers.now >= self._retry_at
+        is_due = member.is_current if member.is_alone else self._blocks_others
+        is_ready = is_due and self._may_act and member.timers.now >= self._retry_at
         if is_ready and (self._is_compacting or self._revision_due() or self._is_defragmentation_due):
             self.make_space()
 
@@ -133,12 +131,12 @@ class SpaceKeeper:
 
     def _warn(self) -> None:
         member = self._member
-        if self._has_warned or member.config.has_retention:
+        config = member.config
+        if self._has_warned or config.has_retention or not (config.is_embedded and config.compacts_when_full):
             return
         if needs_warning(self._stage, usage := usage_of(member)):
             self._has_warned = True
-            outlook = "the oldest will be dropped before they fill" if self.is_responsible() else "may fill"
-            reason = f"old versions slow down opening, and {outlook} the quota"
+            reason = "old versions slow down opening, and the oldest will be dropped before they fill the quota"
             member.host.warn(
                 "history_large", old_versions=usage.old_versions, reason=reason, next_step=RETENTION_ADVICE
             )
@@ -212,12 +210,21 @@ class SpaceKeeper:
 
     @property
     def _alarms_to_clear(self) -> list[int]:
-        """The members whose alarms it clears. Another member's store may be larger, so its alarm is left to it."""
+        """The members whose alarms it clears. Another member's store may be larger, so a running one decides itself."""
         member = self._member
         if not (member.machine.alarms.no_space and space_alarm.is_automatic(member) and self._has_space):
             return []
         owners = [owner for _, owner in member.machine.alarms.active(AlarmType.NOSPACE)]
-        return [each for each in owners if member.is_alone or each == member.id]
+        return [each for each in owners if each == member.id or space_alarm.is_absent(member, each)]
+
+    @property
+    def _blocks_others(self) -> bool:
+        """Whether this member's alarm stops the writes of a cluster. They may all arrive at other members."""
+        member, alarms = self._member, self._member.machine.alarms
+        if not alarms.no_space or member.is_alone or space_alarm.has_space(member):
+            return False
+        is_current = member.has_leader and member.machine.applied_index >= member.order.commit
+        return is_current and any(owner == member.id for _, owner in alarms.active(AlarmType.NOSPACE))
 
     @property
     def _is_defragmentation_due(self) -> bool:
@@ -229,31 +236,42 @@ class SpaceKeeper:
 
     @property
     def _wanted_bytes(self) -> int:
-        """The size of the held write; 0 if it would be refused even without any history."""
-        member, write_bytes = self._member, self._member.proposals.held_bytes
+        """The space for the held write, or else for clearing the alarm; 0 if it is lacking even without any history."""
+        member, quota_bytes = self._member, self._member.config.quota_bytes
+        wanted_bytes = member.proposals.held_bytes
+        if not wanted_bytes and self._blocks_others:
+            wanted_bytes = ceil((1 - space_alarm.CLEARED_BELOW) * quota_bytes)
         is_alarm_kept = member.machine.alarms.no_space and not space_alarm.is_automatic(member)
-        return (
-            0 if is_alarm_kept or 0 < member.config.quota_bytes <= live_bytes_min(member) + write_bytes else write_bytes
-        )
+        return 0 if is_alarm_kept or 0 < quota_bytes <= live_bytes_min(member) + wanted_bytes else wanted_bytes
+
+    @property
+    def _retained_revision(self) -> int:
+        """The oldest revision that a retention by revisions keeps; 0 without one."""
+        config = self._member.config
+        if config.auto_compaction_mode is AutoCompactionMode.REVISION and config.auto_compaction_retention > 0:
+            return self._member.store.revision - int(config.auto_compaction_retention)
+        return 0
 
     def _revision_due(self) -> int:
         """The revision to compact at; 0 for none."""
-        member, config, store = self._member, self._member.config, self._member.store
-        usage, write_bytes, revision = usage_of(member), self._wanted_bytes, 0
-        if self._obeys_retention:
-            counts_revisions = config.auto_compaction_mode is AutoCompactionMode.REVISION and not config.keeps_history
-            if counts_revisions and usage.blocks(write_bytes):  # the regular check may be five minutes away
-                revision = store.revision - int(config.auto_compaction_retention)
-        elif kept := history_to_keep(self._stage, usage, write_bytes):
-            revision = revision_keeping(member, usage, kept)
-            if revision <= max(0, store.compact_revision) and usage.blocks(write_bytes) and store.index.older:
-                revision = store.revision  # the estimate omits the tombstones at the last compaction's revision
-        return revision if revision > max(0, store.compact_revision) else 0
+        member, store, stage, write_bytes = self._member, self._member.store, self._stage, self._wanted_bytes
+        if stage is Stage.INHERITED and not write_bytes:
+            return 0
+        usage, compacted = usage_of(member), max(0, store.compact_revision)
+        if usage.blocks(write_bytes) and self._retained_revision > compacted:
+            return self._retained_revision  # the regular check may be five minutes away
+        if not (member.config.compacts_when_full and (kept := history_to_keep(stage, usage, write_bytes))):
+            return 0
+        revision = revision_keeping(member, usage, kept)
+        if revision <= compacted and usage.blocks(write_bytes) and store.index.older:
+            revision = store.revision  # the estimate omits the tombstones at the last compaction's revision
+        return revision if revision > compacted else 0
 
     def _compact(self, revision: int) -> Steps:
         member = self._member
         self._warn()
         if member.is_alone:
+            member.store.compacts_in_order = True
             member.store.unhashed_revision = revision  # there is no other member to compare the hash with
             outcome = yield from compact(member, revision)
         else:
@@ -262,7 +280,7 @@ class SpaceKeeper:
             return
         if outcome.error is not None:
             raise outcome.error
-        if not self._obeys_retention and self._stage is not Stage.BOUNDED:
+        if revision > self._retained_revision and self._stage is not Stage.BOUNDED:
             advice = _QUOTA_ADVICE if member.config.has_retention else RETENTION_ADVICE
             member.host.warn("history_dropped", before_revision=revision, next_step=advice)
             if self._stage is Stage.GROWING:

@@ -27,6 +27,11 @@ def usage_of(member: Member) -> Usage:
     return Usage(old.count, min(history, used), used, quota if quota > 0 else inf)
 
 
+def droppable_bytes(member: Member) -> int:
+    """The history that the member will drop when a write needs the space."""
+    return usage_of(member).history_bytes if member.config.compacts_when_full else 0
+
+
 def live_bytes_min(member: Member) -> int:
     """A lower bound for the current keys: their cached values; 0 if those exceed the measured size."""
     cached_bytes = member.store.values.size_bytes - ENTRY_BYTES * len(member.store.index.live)
@@ -64,7 +69,7 @@ def advice_when_full(member: Member) -> str:
         remedy += ", drop history with compact() or a short auto_compaction_retention"
     elif usage.history_bytes > usage.live_bytes:
         remedy = "Drop history with compact() or a short auto_compaction_retention"
-    elif config.has_retention or not member.is_alone:
+    elif not config.compacts_when_full:
         remedy += " and compact()"
     afterwards = "writes then resume automatically" if is_automatic(member) else "then run `trimaran alarm disarm`"
     return (

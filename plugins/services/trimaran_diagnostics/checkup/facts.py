@@ -112,6 +112,8 @@ class Reading:
     applied: int | None = None
     size_bytes: int | None = None
     used_bytes: int | None = None
+    #: The part of `used_bytes` that the member drops when a write needs the space.
+    droppable_bytes: int = 0
     quota_bytes: int | None = None
     revision: int | None = None
     compact_revision: int | None = None

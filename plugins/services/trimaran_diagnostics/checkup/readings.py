@@ -72,6 +72,7 @@ def from_metrics(metrics: Metrics, at: float, member_time: float) -> Reading:
         applied=metrics.number("etcd_server_proposals_applied_total"),
         size_bytes=metrics.number("etcd_mvcc_db_total_size_in_bytes"),
         used_bytes=metrics.number("etcd_mvcc_db_total_size_in_use_in_bytes"),
+        droppable_bytes=metrics.number("trimaran_droppable_history_bytes") or 0,
         quota_bytes=metrics.number("etcd_server_quota_backend_bytes"),
         revision=metrics.number("etcd_debugging_mvcc_current_revision"),
         compact_revision=metrics.number("etcd_debugging_mvcc_compact_revision"),

@@ -302,9 +302,16 @@ def _clocks(facts: Facts) -> Iterator[Finding]:
 # -- data
 
 
+def _lasting_bytes(reading: Reading) -> int:
+    """What the quota counts, and the member cannot free by itself. Only etcd counts the free pages of its file."""
+    if reading.version.startswith("trimaran"):
+        return (reading.used_bytes or 0) - reading.droppable_bytes
+    return reading.size_bytes or 0
+
+
 def _quota_share(reading: Reading) -> float:
     quota_bytes = reading.quota_bytes or 0
-    return (reading.size_bytes or 0) / quota_bytes if quota_bytes > 0 else 0.0
+    return _lasting_bytes(reading) / quota_bytes if quota_bytes > 0 else 0.0
 
 
 def _quota(facts: Facts) -> Iterator[Finding]:
@@ -312,9 +319,11 @@ def _quota(facts: Facts) -> Iterator[Finding]:
     if not full:
         return
     fullest = max(full, key=lambda each: _quota_share(each.last))
-    stored, quota = fullest.last.size_bytes or 0, fullest.last.quota_bytes or 0
+    stored, quota = _lasting_bytes(fullest.last), fullest.last.quota_bytes or 0
     used = fullest.last.used_bytes or stored
-    evidence = f"{fullest.name} stores {size(stored)} of {size(quota)} ({stored / quota:.0%}); {size(used)} is in use"
+    evidence = f"{fullest.name} stores {size(stored)} of {size(quota)} ({stored / quota:.0%})"
+    if used < stored:
+        evidence += f"; {size(used)} is in use"
     step = f"{FREE_SPACE}; or raise --quota-backend-bytes"
     if used < stored / 2:
         step = "run `trimaran defrag --cluster`"
@@ -323,7 +332,7 @@ def _quota(facts: Facts) -> Iterator[Finding]:
 
 def _history(facts: Facts) -> Iterator[Finding]:
     """Report a long, uncompacted history. A compacting client like Kubernetes soon keeps under 90 % of revisions."""
-    if any(each.last.is_compacting for each in facts.members):
+    if any(each.last.is_compacting or each.last.droppable_bytes for each in facts.members):
         return
     known = (each.last for each in facts.members if each.last.compact_revision is not None)
     latest = max(known, key=lambda each: each.revision or 0, default=Reading())

@@ -74,7 +74,7 @@ class AlarmCauses:
         failed = member.metrics.proposals_failed - saves[0].failed
         stored = max(_stored_bytes(host), *(save.stored_bytes for save in saves))
         refused = (world.weather.value_bytes or member.config.max_request_bytes) + _OVERHEAD_BYTES
-        coming = refused + _unsaved_bytes(host, saves[0].applied)
+        coming = refused + _unsaved_bytes(host, saves[0].applied, refused)
         # Damage or a repair may have changed the stored size behind the member's back.
         if stored + coming < member.config.quota_bytes and not world.damage.is_impaired(host):
             raise Violation(
@@ -85,12 +85,18 @@ class AlarmCauses:
 
 
 def _stored_bytes(host: Host) -> int:
-    return 0 if host.store is None else host.store.size().in_use
+    """A member of a shared log that has no cache keeps its state in memory."""
+    store = host.store or host.node._stores.state
+    return store.size().in_use
 
 
-def _unsaved_bytes(host: Host, saved_index: int) -> int:
+def _unsaved_bytes(host: Host, saved_index: int, entry_bytes_max: int) -> int:
     """The bytes of its proposals, and of the entries that its state store lacks. A write may count as both."""
     queues, log = host.member.queues(), host.member.consensus
-    entries = [] if log is None else log.tail(max(saved_index, log.first_index - 1), log.last_index)
-    count = queues["proposals"][0] + len(entries)
-    return queues["proposal_bytes"][0] + sum(len(entry.data) for entry in entries) + count * _OVERHEAD_BYTES
+    proposed_bytes = queues["proposal_bytes"][0] + queues["proposals"][0] * _OVERHEAD_BYTES
+    if log is None:  # a member of a shared log keeps no entries
+        if host.store is None and (applied := host.node._stores.state.get(meta.BUCKET, meta.APPLIED_KEY)):
+            saved_index = meta.decode_applied(applied)[0]
+        return proposed_bytes + (host.member.order.commit - saved_index) * entry_bytes_max
+    entries = log.tail(max(saved_index, log.first_index - 1), log.last_index)
+    return proposed_bytes + sum(len(entry.data) + _OVERHEAD_BYTES for entry in entries)

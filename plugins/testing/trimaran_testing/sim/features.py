@@ -55,6 +55,7 @@ class FeatureSettings:
             "initial_advertise_peer_urls": urls,
             "quota_backend_bytes": weather.quota_bytes,
             "auto_disarm_nospace": weather.disarms,
+            "auto_compact_when_full": not weather.keeps_history,
             "authorization": (*callbacks, "policy", "rbac") if features.policy else ("rbac",),
             "admission": ("limits", admission_check()) if weather.has_limits else (),
             "observers": ("audit",) if features.audit else (),

@@ -164,7 +164,8 @@ class InvariantObserver:
             self.alarms.applied(host)
             if world.backup is not None:
                 world.backup.applied(host)
-        if world.plan.features.compaction and member.store.compact_revision > self._compacted:
+        drops_history = world.weather.quota_bytes > 0 and not world.weather.keeps_history
+        if (world.plan.features.compaction or drops_history) and member.store.compact_revision > self._compacted:
             self._compacted = member.store.compact_revision
             world.recorder.invoke(_COMPACTOR, host.slot, Compact(self._compacted), world.loop.now_us)
 

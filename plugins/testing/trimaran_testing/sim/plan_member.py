@@ -1,5 +1,5 @@
-"""Adds to a plan what the invariants of leases, alarms and membership changes need, clean stops, rare requests, a
-forgotten --force-new-cluster, and links that prove an identity.
+"""Adds to a plan what the invariants of leases, alarms and membership changes need, clean stops, closed time, rare
+requests, a forgotten --force-new-cluster, and links that prove an identity.
 
 Each draw has a generator of its own, so a change to one leaves the others' random numbers as they are.
 """
@@ -28,6 +28,7 @@ def with_member_faults(plan: RunPlan) -> RunPlan:
         "quota": _with_small_quota,
         "changes": _with_risky_changes,
         "leases": _with_abandoned_leases,
+        "closed": _with_closed_time,
         "requests": _with_rare_requests,
         "force": _with_forgotten_force,
     }
@@ -68,6 +69,21 @@ def _with_stops(plan: RunPlan, random: Random) -> RunPlan:
     return _adding(plan, faults)
 
 
+def _with_closed_time(plan: RunPlan, random: Random) -> RunPlan:
+    """Sometimes stop all members of a shared log, and keep them down while the deadlines of some leases pass."""
+    if plan.settings.order != SHARED_LOG or plan.only_stalls or random.random() >= 0.6:
+        return plan
+    faults, slots = [], tuple(range(plan.settings.members))
+    for each in plan.rounds:
+        at_us = random.randrange(each.begin_us, (each.begin_us + each.quiet_us) // 2)
+        faults.append(Fault(0, at_us, at_us, "abandoned lease", (random.choice(slots),), random.choice((2, 5, 12))))
+        stop_us, down_us = at_us + SECOND_US // 4, at_us + SECOND_US // 2
+        if down_us < each.quiet_us:
+            faults += [Fault(0, stop_us, down_us, "stop", (slot,)) for slot in slots]
+            faults.append(Fault(0, down_us, each.quiet_us, "outage", slots))
+    return _adding(replace(plan, weather=replace(plan.weather, is_embedded=random.random() < 0.8)), faults)
+
+
 def _with_forgotten_force(plan: RunPlan, random: Random) -> RunPlan:
     """Sometimes add a "force" fault early in a quiet, when the members have found each other again."""
     if plan.settings.order == SHARED_LOG or plan.only_stalls or random.random() >= 0.2:
@@ -96,12 +112,13 @@ def _with_rare_requests(plan: RunPlan, random: Random) -> RunPlan:
 
 def _with_small_quota(plan: RunPlan, random: Random) -> RunPlan:
     """Sometimes set a small quota, and fill it with large writes, often while a majority is down."""
-    if plan.settings.order == SHARED_LOG or plan.only_stalls or random.random() >= 0.25:
+    if plan.only_stalls or random.random() >= 0.25:
         return plan
     quota_bytes, values = random.choice((400_000, 600_000)), random.choice((20, 40))
     weather = replace(
         plan.weather, quota_bytes=quota_bytes, value_bytes=quota_bytes // values, disarms=random.random() < 0.5
     )
+    weather = replace(weather, keeps_history=random.random() < 0.4)
     faults, members = [], plan.settings.members
     for each in plan.rounds:
         at_us = each.begin_us + random.randrange(SECOND_US)

@@ -103,7 +103,11 @@ class Weather:
     value_bytes: int = 0
     """The size of the large values that fill it. No request is much larger."""
     disarms: bool = False
-    """Whether members clear their NOSPACE alarms automatically."""
+    """Whether members clear their NOSPACE alarms automatically, even if they keep their history."""
+    keeps_history: bool = False
+    """Whether members refuse a write that does not fit, instead of dropping history."""
+    is_embedded: bool = False
+    """Whether the members of a shared log are embedded, so that closed time counts for all leases."""
     has_limits: bool = False
     """Whether requests pass the checks of callbacks.py and the plugin `limits`. Only an operator's mistakes fail them."""
     has_traces: bool = False

@@ -23,7 +23,7 @@ _DELETED: Final = 0.15
 class SharedHost(Host):
     def _settings(self) -> dict[str, Any]:
         order = OrderPlugin("simulated", "the simulator's log", open_shared_log=lambda _: self.world.shared_log)
-        settings = {**super()._settings(), "order": order}
+        settings = {"is_embedded": self.world.weather.is_embedded, **super()._settings(), "order": order}
         if self.world.plan.features.state_cache:
             settings["state_cache_dir"] = self._cache_dir
         return settings

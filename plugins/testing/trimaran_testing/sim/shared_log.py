@@ -18,7 +18,7 @@ from trimaran.runtime.base.worker import result_of
 from trimaran_parts.shared_log.progress import differs
 from trimaran_parts.shared_log.snapshot import LoadedSnapshot
 from trimaran_testing.sim.loop import SECOND_US, between
-from trimaran_testing.sim.system import SimulatedJobs
+from trimaran_testing.sim.system import EPOCH_S, SimulatedJobs
 
 #: Members that were seen within this time are alive, in seconds.
 _ALIVE_S: Final = 3.0
@@ -121,6 +121,15 @@ class MemoryLog:
 
     def close(self) -> None:
         """Does nothing: the log stays."""
+
+
+class TimedMemoryLog(MemoryLog):
+    """Implements trimaran.hooks.order.TimedLog. A script may set `clock_error_s`."""
+
+    clock_error_s = 0.0
+
+    def clock(self) -> float:
+        return EPOCH_S + self._now() + self.clock_error_s
 
 
 class LogServer:

@@ -60,7 +60,7 @@ class Space:
         if member.used_bytes > world.weather.quota_bytes // 2:
             operator.record(leader, Delete(_FIRST_KEY, _END_KEY), APP)
             operator.record(leader, Compact(member.store.revision))
-        elif not world.weather.disarms:
+        elif world.weather.keeps_history and not world.weather.disarms:
             for alarm, owner in member.machine.alarms.active(pb.AlarmType.NOSPACE):
                 request = pb.AlarmRequest(action=pb.AlarmRequest.DEACTIVATE, memberID=owner, alarm=alarm)
                 operator.ask(leader, "/etcdserverpb.Maintenance/Alarm", request)

@@ -47,7 +47,7 @@ from trimaran_testing.sim.network import Network
 from trimaran_testing.sim.plan_types import LAST_QUIET_US, SHARED_LOG, PlannedClient, RunPlan
 from trimaran_testing.sim.programs.programs import Programs
 from trimaran_testing.sim.shared_host import SharedHost
-from trimaran_testing.sim.shared_log import LogServer, MemoryLog
+from trimaran_testing.sim.shared_log import LogServer, TimedMemoryLog
 from trimaran_testing.sim.space import Space
 from trimaran_testing.sim.stalls import Stalls
 from trimaran_testing.sim.trio_process import seeded_scheduling
@@ -126,7 +126,7 @@ class World:
         self.initial = sorted(initial_members(dict(founders), self.token), key=lambda member: member.name)
         self.auto_join = AutoJoin(self) if plan.settings.auto_join else None
         self.cluster_id = cluster_id(member.id for member in self.initial)
-        self.shared_log = MemoryLog(self.cluster_id, lambda: self.loop.now_us / SECOND_US)
+        self.shared_log = TimedMemoryLog(self.cluster_id, lambda: self.loop.now_us / SECOND_US)
         self.log_server = LogServer(self.shared_log)
         self.hosts: list[Host] = []
         #: For the files of the nodes, while the run lasts.

@@ -201,7 +201,7 @@ OWN = {
     "trimaran_log_lines_dropped_total",
     "trimaran_client_open_streams", "trimaran_client_open_streams_limit", "trimaran_client_held_bytes",
     "trimaran_client_held_bytes_limit", "trimaran_client_unread_bytes", "trimaran_client_unread_bytes_limit",
-    "trimaran_order_info", "trimaran_writes_stalled",
+    "trimaran_order_info", "trimaran_writes_stalled", "trimaran_droppable_history_bytes",
     "trimaran_repairs_total", "trimaran_repairing", "trimaran_comparison_incomplete_seconds",
 }  # fmt: skip
 #: Metrics of plugins that a default member does not use.

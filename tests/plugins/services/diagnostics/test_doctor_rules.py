@@ -98,12 +98,16 @@ CASES = {
     "slow syncs since a recent start": (cluster(uptime_s=900, counters=Counters(1, 9, 3)), "syncs"),
     "skew within the uncertainty": (cluster(clock=Clock(3, 2.5)), None),
     "a clock that is behind": (cluster(clock=Clock(-1.1, 0.01)), "clocks"),
-    "80 % of the quota": (cluster(size_bytes=800), None),
-    "more of the quota": (cluster(size_bytes=801), "quota"),
-    "no quota": (cluster(size_bytes=801, quota_bytes=-1), None),
+    "80 % of the quota": (cluster(used_bytes=800), None),
+    "more of the quota": (cluster(used_bytes=801), "quota"),
+    "free pages in the file": (cluster(size_bytes=1500, used_bytes=500), None),
+    "free pages in etcd's file": (alone(version="3.7.0", size_bytes=801, used_bytes=500), "quota"),
+    "history that will be dropped": (alone(revision=100_005, used_bytes=990, droppable_bytes=190), None),
+    "live keys beside such history": (alone(used_bytes=990, droppable_bytes=189), "quota"),
+    "no quota": (cluster(used_bytes=801, quota_bytes=-1), None),
     "a long history": (alone(revision=100_005), "history"),
     "a short history": (alone(revision=100_004), None),
-    "a short history of large values": (alone(revision=105, size_bytes=251), "history"),
+    "a short history of large values": (alone(revision=105, used_bytes=251), "history"),
     "many keys written once": (alone(revision=900_000, keys=700_000), None),
     "automatic compaction": (alone(revision=900_000, is_compacting=True), None),
     "a client that compacts": (alone(revision=900_000, compact_revision=600_000), None),
@@ -161,7 +165,7 @@ def test_backup_is_not_running_if_only_a_follower_has_it() -> None:
 
 
 def test_critical_findings_come_first_and_skipped_checks_are_omitted() -> None:
-    facts = replace(cluster(size_bytes=900, certificates=certificate(90, -1)), absent=[Absent(4, "m4", "refused")])
+    facts = replace(cluster(used_bytes=900, certificates=certificate(90, -1)), absent=[Absent(4, "m4", "refused")])
     assert [name for name, _ in examine(facts)] == ["certificates", "down", "quota"]
     assert [name for name, _ in examine(facts, ["down"])] == ["certificates", "quota"]
 

@@ -79,9 +79,9 @@ def test_warnings_and_advice_reach_the_program_and_etcd_clients_get_the_exact_te
 @pytest.mark.parametrize(
     ("name", "value", "spelling"), [("auto_compaction_retention", 0, "0"), ("auto_disarm_nospace", False, "false")]
 )
-def test_explicit_default_of_a_server_differs_only_from_a_host_without_it(tmp_path, name, value, spelling):
+def test_setting_that_keeps_history_or_an_alarm_differs_from_any_host_without_it(tmp_path, name, value, spelling):
     terms, unset = make_plan(tmp_path, {name: value}).terms, Terms(trimaran.__version__, {})
     assert differences(terms, unset, [name])
     assert differences(unset, terms)
     assert not differences(terms, make_plan(tmp_path, {name: spelling}).terms, [name])
-    assert not differences(terms, unset._replace(is_server=True), [name])
+    assert differences(terms, unset._replace(is_server=True), [name])

@@ -1,0 +1,69 @@
+"""History never stops a cluster, whichever member has raised the alarm."""
+
+from dataclasses import replace
+
+import pytest
+
+from trimaran.api import errors
+from trimaran_client.requests import Delete, Get
+from trimaran_testing.sim.plan_types import SHARED_LOG
+from trimaran_testing.sim.script import MILD, scripted
+
+QUOTA_BYTES, VALUE_BYTES = 400_000, 20_000
+SMALL = replace(MILD, quota_bytes=QUOTA_BYTES, value_bytes=VALUE_BYTES)
+either_order = pytest.mark.parametrize("order", ["raft", SHARED_LOG])
+
+
+def write(cluster, through, key=b"key", times=1):
+    for number in range(times):
+        value = (b"%r" % cluster.now_s).ljust(VALUE_BYTES)
+        cluster.put(key.replace(b"#", b"%d" % number), value, through)
+
+
+def fill(cluster, through):
+    with pytest.raises(errors.NoSpace):
+        write(cluster, through, b"live/#", 100)
+    cluster.run_until(lambda: all(host.member.machine.alarms.no_space for host in cluster.hosts))
+
+
+@either_order
+def test_follower_drops_history_for_its_writes(order):
+    with scripted(order=order, weather=SMALL) as cluster:
+        follower = cluster.followers()[0]
+        write(cluster, follower, times=80)
+        with pytest.raises(errors.Compacted):
+            cluster.call(Get(b"key", revision=2))
+        assert not cluster.events(follower, "no_space")
+
+
+@either_order
+def test_first_write_clears_the_alarm_of_a_member_that_is_down(order):
+    with scripted(order=order, weather=SMALL) as cluster:
+        full, other = cluster.followers()
+        fill(cluster, full)
+        cluster.crash(full)
+        cluster.run_until(lambda: not other.member.is_reachable(full.id))
+        assert full.id in other.member.machine.members
+        with pytest.raises(errors.NoSpace):
+            write(cluster, other)
+        cluster.call(Delete(b"live/", b"live0"), other)
+        write(cluster, other)
+
+
+@either_order
+def test_member_frees_space_for_its_own_alarm_although_no_write_reaches_it(order):
+    with scripted(order=order, weather=SMALL) as cluster:
+        full, other = cluster.followers()
+        fill(cluster, full)
+        cluster.call(Delete(b"live/", b"live0"), other)
+        cluster.run_until(lambda: not other.member.machine.alarms.no_space)
+        cluster.put(b"key", b"small", other)
+
+
+@either_order
+def test_cluster_that_keeps_its_history_fills_up(order):
+    with scripted(order=order, weather=replace(SMALL, keeps_history=True)) as cluster:
+        with pytest.raises(errors.NoSpace):
+            write(cluster, cluster.leader(), times=80)
+        cluster.run(5)
+        assert cluster.call(Get(b"key", revision=2)).kvs
