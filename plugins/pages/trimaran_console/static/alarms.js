@@ -7,7 +7,7 @@ import { guarded } from "./problem.js";
 
 const PAUSE_MS = 2000;
 export const MEANINGS = {
-  NOSPACE: "The quota is reached: writes that need space are rejected. Compact, defragment every member, then disarm it.",
+  NOSPACE: "The quota is reached: writes that need space are rejected. Delete keys, or raise the quota. If the members keep all history, also compact, and then disarm it.",
   CORRUPT: "A member's data differs from the others': writes are rejected. Stop that member and rejoin it empty.",
 };
 
