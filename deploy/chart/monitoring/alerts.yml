@@ -29,7 +29,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.job }} rejects writes because of a {{ $labels.alarm_type }} alarm."
-          description: For NOSPACE, find what fills the store (trimaran usage), compact or delete, and disarm the alarm. For CORRUPT, keep every member's data, and see the manual's page on disaster recovery.
+          description: For NOSPACE, find what fills the store (trimaran usage), and delete keys or raise the quota; if the members keep all history, also compact, and disarm the alarm. For CORRUPT, keep every member's data, and see the manual's page on disaster recovery.
       - alert: TrimaranMembersNotCompared
         expr: trimaran_comparison_incomplete_seconds{job=~".*trimaran.*"} > 900
         labels: {severity: warning}
@@ -45,7 +45,8 @@ groups:
           description: Check its disk and memory. state_damaged in its log gives the cause.
       - alert: TrimaranQuotaNearlyFull
         expr: >-
-          (etcd_mvcc_db_total_size_in_use_in_bytes{job=~".*trimaran.*"} - trimaran_droppable_history_bytes)
+          (etcd_mvcc_db_total_size_in_use_in_bytes{job=~".*trimaran.*"} - trimaran_droppable_history_bytes
+            or etcd_mvcc_db_total_size_in_use_in_bytes{job=~".*trimaran.*"})
           / (etcd_server_quota_backend_bytes{job=~".*trimaran.*"} > 0) > 0.8
         for: 10m
         labels: {severity: warning}

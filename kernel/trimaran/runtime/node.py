@@ -418,11 +418,14 @@ class Node(Failures):
     async def _settle_shared_leases(self, deadlines: LogDeadlines) -> None:
         """The leader ends them. A follower waits only briefly: after an outage, a leader that has kept running does not."""
         member, overdue = self.member, deadlines.overdue()
-        with trio.move_on_after(_EXPIRE_AT_OPEN_S if member.is_leader else 2 * self.config.election_timeout_s):
+        patience_s = _EXPIRE_AT_OPEN_S if member.is_leader else 2 * self.config.election_timeout_s
+        with trio.move_on_after(patience_s) as waiting:
             for each in overdue:
                 # One that has lost its deadline was renewed in time.
                 while member.machine.lessor.get(each.id) is each and each.deadline is not None:  # noqa: ASYNC110
                     await trio.sleep(LEASE_TICK_S / 10)
+        if waiting.cancelled_caught and member.is_leader:
+            self.log.warning("leases_not_expired", reason=f"their expiry was not written within {patience_s:g} s")
         if self.config.is_embedded and member.lease_timers.primary:
             await wait_for(deadlines.save_all)
 

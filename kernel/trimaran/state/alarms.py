@@ -41,12 +41,14 @@ _REFUSED_WHEN_CORRUPT: Final = frozenset(
 class Alarms:
     """The active alarms, by (type, member id)."""
 
-    __slots__ = ("_active", "corrupt", "no_space")
+    __slots__ = ("_active", "corrupt", "no_space", "no_space_ends")
 
     def __init__(self) -> None:
         self._active: dict[tuple[int, int], None] = {}
         self.no_space = False
         self.corrupt = False
+        #: How often the last NOSPACE alarm was disarmed. It is not stored, and no entry's effect depends on it.
+        self.no_space_ends = 0
 
     def load(self, pairs: Iterable[tuple[bytes, bytes]]) -> None:
         for key, _ in pairs:
@@ -87,6 +89,8 @@ class Alarms:
         return None
 
     def _sum_up(self) -> None:
+        if self.no_space and not self.active(_NOSPACE):
+            self.no_space_ends += 1
         types = [alarm for alarm, _ in self._active]
         self.no_space = _NOSPACE in types
         self.corrupt = _CORRUPT in types

@@ -30,6 +30,8 @@ async def open_with_cache(open_node: Open, config: NodeConfig, path: Path, log: 
     """Open the node with a cache at `path` if it should have one, and can."""
     async with AsyncExitStack() as stack:
         if not _wants_cache(config):
+            if path != config.state_cache_dir:  # an earlier host may have left a copy of the data
+                _delete(path, log)
             node = await stack.enter_async_context(open_node(config))
         else:
             try:
@@ -62,6 +64,8 @@ def _check(path: Path) -> None:
 
 
 def _delete(path: Path, log: Logger) -> None:
+    if not path.exists():
+        return
     try:
         with closing(CacheDirectory(path)) as directory:
             directory.clear()

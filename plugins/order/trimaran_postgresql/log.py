@@ -91,12 +91,14 @@ def open_log(options: SharedLogOptions) -> SharedLog:
     servers = Servers(info, options.log)
     servers.timelines = _starting.setdefault(info, servers.timelines)
     session = Session(info, servers=servers)
-    needs_synchronous = servers.are_several and not own.allow_async_replication
     new_cluster = secrets.randbits(62) | 1
+
+    def create_or_migrate(connection: psycopg.Connection[Any]) -> int:
+        needs_synchronous = servers.are_several(connection.info.get_parameters()) and not own.allow_async_replication
+        return prepare(connection, own.schema, new_cluster, needs_synchronous=needs_synchronous)
+
     try:
-        cluster = session.run(
-            lambda connection: prepare(connection, own.schema, new_cluster, needs_synchronous=needs_synchronous)
-        )
+        cluster = session.run(create_or_migrate)
         session.run(lambda connection: add_chain(connection, own.schema))
         session.run(lambda connection: bind(connection, own.schema, cluster))
     finally:

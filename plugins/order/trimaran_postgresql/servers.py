@@ -66,11 +66,13 @@ class Servers:
         self._server: Identity | None = None
         self._reported: set[frozenset[Identity]] = set()
 
-    @property
-    def are_several(self) -> bool:
-        """Whether the DSN or PGHOST lists several servers. The addresses of one name count as one."""
+    def are_several(self, used: Mapping[str, str]) -> bool:
+        """Whether the DSN, PGHOST or a service file lists several servers. The addresses of one name count as one.
+
+        Only the parameters that a connection has `used` show what a service file says.
+        """
         given = {**from_environment(), **self._parameters}
-        return any("," in str(given.get(name, "")) for name in ("host", "hostaddr"))
+        return any("," in str(each.get(name, "")) for each in (given, used) for name in ("host", "hostaddr"))
 
     def connect(self, cancelled: Callable[[], bool], watched: Callable[[Deadline], None], stalled: str = "") -> Link:
         """Raises SharedLogError if the servers that respond all refuse permanently, otherwise AwayError.

@@ -264,7 +264,7 @@ class NodeSettings(_PythonOnly, total=False):
         Help(
             "History to keep: 30m, 1h or a number of hours, or a number of revisions. 0 disables compaction.",
             None,
-            shown="none: history is kept until it fills the store",
+            shown="none: as much as fits into the quota",
         ),
     ]
     auto_compact_when_full: Annotated[

@@ -37,6 +37,8 @@ _KINDS: Final = {
     name: PLUGIN_KINDS[name] for name in ("storage", "log_storage", "wrappers", "services", *protections.SETTINGS)
 }
 _KEYS: Final = {*_VALUES, *_KINDS, "plugin_options", "auto_compaction_retention"}
+#: With this retention, a command drops history only for a write that does not fit.
+_CENTURY: Final = "876000h"
 #: Replaces the first byte of a record that could not be updated.
 _OUTDATED: Final = b"!"
 
@@ -121,8 +123,10 @@ def write_record(config: NodeConfig, protecting: list[str], lacking: list[str]) 
     """For a node that has started: its own settings, and the recorded protections that it is `lacking`. Raises OSError."""
     given = {name: getattr(config, name) for name in (*_VALUES, *_KINDS)}
     record = make_record(given, config.plugin_options, has_network=config.has_network)
-    if config.auto_compaction_retention or not config.member().compacts_when_full:
-        record.settings["auto_compaction_retention"] = "0"  # the program's next run applies its retention
+    if not config.member().compacts_when_full:
+        record.settings["auto_compaction_retention"] = "0"
+    elif config.auto_compaction_retention:
+        record.settings["auto_compaction_retention"] = _CENTURY  # the program's next run applies its retention
     if lacking and (earlier := _read(config.data_dir, may_be_outdated=True)):
         _carry_over(earlier, record, lacking)
     path, content = _path(config.data_dir), _encoded(record.with_protections([*protecting, *lacking])._asdict())

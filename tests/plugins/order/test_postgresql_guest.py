@@ -78,11 +78,11 @@ def test_variables_override_the_defaults_but_not_the_dsn(monkeypatch):
 )
 def test_servers_are_counted_by_name(monkeypatch, dsn, variable, are_several):
     monkeypatch.setenv("PGHOST", variable)
-    assert Servers(conninfo(dsn)).are_several is are_several
+    assert Servers(conninfo(dsn)).are_several({}) is are_several
 
 
 @pytest.mark.long
-def test_store_is_not_created_on_an_asynchronous_pair_but_an_existing_one_opens():
+def test_store_is_not_created_on_an_asynchronous_pair_but_an_existing_one_opens(tmp_path, monkeypatch):
     def start(dsn, schema, **more):
         open_log(SharedLogOptions(KeptLog(), PostgresqlOptions(dsn, schema, **more))).close()
 
@@ -90,6 +90,11 @@ def test_store_is_not_created_on_an_asynchronous_pair_but_an_existing_one_opens(
         both = dsn_of(standby, primary)
         with pytest.raises(SharedLogError, match=r"not synchronous.*allow_async_replication"):
             start(both, "refused")
+        lines = [f"{name}={value}" for name, value in conninfo_to_dict(both).items()]
+        (tmp_path / "services").write_text("\n".join(["[pair]", *lines, ""]))
+        monkeypatch.setenv("PGSERVICEFILE", str(tmp_path / "services"))
+        with pytest.raises(SharedLogError, match="not synchronous"):
+            start("service=pair", "refused")
         assert not primary.sql("SELECT FROM pg_namespace WHERE nspname = 'refused'")
         start(both, "accepted", allow_async_replication=True)
         start(primary.dsn(), "single")

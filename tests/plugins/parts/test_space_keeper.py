@@ -15,6 +15,7 @@ from trimaran.runtime import node as runtime
 from trimaran.runtime.base.waiting import wait_for
 from trimaran_host.embedded.opening import client_of, make_config
 from trimaran_parts.upkeep import history_policy, history_stage
+from trimaran_parts.upkeep.space_usage import droppable_bytes
 
 pytestmark = pytest.mark.anyio
 
@@ -323,3 +324,16 @@ async def test_opening_finishes_a_compaction_that_the_last_run_has_left(opened):
             await trio.lowlevel.checkpoint()
     async with opened(auto_compaction_retention=0) as client:
         assert stored_records(client) == 20
+
+
+@pytest.mark.parametrize(("live_key", "share"), [("live{}", (0, 0.2)), ("live", (0.8, 1))])
+async def test_values_that_were_never_read_do_not_count_as_droppable_history(opened, live_key, share):
+    settings = {"value_cache_bytes": 1000, "max_request_bytes": 2 * len(VALUE), "auto_compaction_retention": "1h"}
+    async with opened(**settings) as client:
+        for number in range(40):
+            await client.put(live_key.format(number), VALUE)
+        for _ in range(400):
+            await client.put("hot", b"v")
+    async with opened(**settings) as client:
+        member = await idle(client)
+        assert share[0] < droppable_bytes(member) / member.used_bytes < share[1]

@@ -84,7 +84,7 @@ class MemberConfig(SharedSettings):
     corrupt_check_s: float = CORRUPT_CHECK_S
     #: Defragment a small, mostly empty store that cannot shrink in steps.
     auto_defragment: bool = True
-    #: Clear the NOSPACE alarm when there is enough space again.
+    #: Clear the NOSPACE alarm when there is enough space again, even if the member keeps its history.
     auto_disarm_nospace: bool = False
     #: Whether it may have clients on other machines, directly or through other members.
     has_network: bool = True

@@ -17,6 +17,7 @@ class LogClock:
 
     Attributes:
         started: the member's start by its time of day and by the log's clock. It is never too late.
+        corrected_s: how far `refresh` has moved this clock forward in all.
     """
 
     def __init__(self, boot_time: Callable[[], float], asked_at: float, unix_s: float, log_s: float, ask: Ask) -> None:
@@ -25,10 +26,11 @@ class LogClock:
         self._boot_time = boot_time
         self._ask = ask
         self._offset_s = log_s - asked_at
+        self.corrected_s = 0.0
 
     def now(self) -> float:
         """The log's time, or a later one."""
-        return self._boot_time() + self._offset_s
+        return self._boot_time() + self._offset_s + self.corrected_s
 
     def refresh(self, resume: Resume) -> None:
         """Read the log's clock again: the boot clock drifts, and stands still while a virtual machine is paused."""
@@ -36,7 +38,7 @@ class LogClock:
 
         def answered(log_s: float | None) -> None:
             if log_s is not None:
-                self._offset_s = max(self._offset_s, log_s - asked_at)
+                self.corrected_s = max(self.corrected_s, log_s - asked_at - self._offset_s)
             resume(None)
 
         self._ask(answered)

@@ -2,7 +2,7 @@
 
 A lease is *dated* if it has a deadline by its writer's time of day and by the log's clock. A new leader counts the time
 from the deadline to its own start, as far as both clocks confirm it. So one wrong clock ends nothing, and neither does an
-outage under running members. Dated are the leases of keys with a TTL, and by an embedded leader all others too.
+outage under a member that leads afterwards. Dated are the leases of keys with a TTL, and by an embedded leader all others too.
 
 Invariant: a dated lease has not been renewed since, because a renewal first commits an entry that removes its deadline.
 The time since a member's last heartbeat proves no such thing: renewals go on while the log refuses writes.
@@ -28,6 +28,8 @@ from trimaran.state.machine import ApplyResult
 _SKEW_S: Final = 60.0
 #: A leader that was running all along ends a lease at most this late.
 _USUAL_DELAY_S: Final = 1.0
+#: Rounding and ticks put a lease's timer at most this far behind its deadline.
+_ROUNDING_S: Final = 3.0
 
 
 class LogDeadlines:
@@ -36,17 +38,25 @@ class LogDeadlines:
         self._requests = requests
         self._clock = clock
         self.timers = timers
+        #: How far a timer may be behind its lease's deadline although no time was lost.
+        self._lag_max_s = _ROUNDING_S
+        self._corrected_s = 0.0
         timers.on_grant = _guard_deadline
 
     def take_over(self) -> None:
         """Count the time before this member's start. Call this right after the timers have been started."""
+        since_start_s = self._clock.now() - self._clock.started.boot_ms / 1000
+        self._lag_max_s = _ROUNDING_S + min(since_start_s, _SKEW_S)
         for lease in self.timers.lessor.all():
             _guard_deadline(lease)
             if (left_s := self._left_at_start_s(lease)) < inf:
                 self.timers.shorten(lease, max(left_s, 0.0))
 
     def tick(self) -> None:
-        """Does nothing: while a leader serves, only its timers count."""
+        """Replace the deadlines that were written while this member's clocks were behind."""
+        if self.timers.primary and self._clock.corrected_s > self._corrected_s + _ROUNDING_S:
+            self._corrected_s = self._clock.corrected_s
+            self.save_all(lambda _: None)  # if that fails, the next checkpoint makes up for it
 
     def left_s(self, lease: Lease) -> float:
         return self.timers.left_s(lease)
@@ -81,10 +91,14 @@ class LogDeadlines:
         return dated
 
     def _deadline(self, lease: Lease, left_s: float) -> Deadline:
-        """A lease keeps its deadline, or each short run would prolong it. Only one from a clock that was ahead is replaced."""
+        """A lease keeps its deadline, or each short run would prolong it. Only a wrong one is replaced."""
         stored, fresh = _date_of(lease), self._member.lease_deadline(left_s)
         if stored is None:
             return fresh
+        # After an outage, or a pause of this machine.
+        if fresh.boot_ms - stored.boot_ms > 1000 * self._lag_max_s:
+            return fresh
+        # Its writer's clock may have been ahead.
         do_clocks_agree = abs(fresh.unix_ms - fresh.boot_ms) <= 1000 * _SKEW_S
         return fresh if do_clocks_agree and _later_by_s(stored, fresh) > _SKEW_S else stored
 

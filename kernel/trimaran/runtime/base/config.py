@@ -84,7 +84,7 @@ class ConfigError(StartupError, ValueError):
 
 @dataclass(frozen=True, slots=True)
 class NodeConfig(SharedSettings):
-    """One node. Durations are seconds, sizes bytes; defaults are etcd's.
+    """One node. Durations are seconds, sizes bytes; most defaults are etcd's.
 
     `plugin_options` is {"storage.sqlite": {...}, "frontend.etcd": {...}}: one table per plugin.
     `auth_token` is a plugin's name, optionally followed by its options, as in etcd's `--auth-token`.

@@ -102,7 +102,7 @@ class RemoteCaller:
         self.written: set[str] = set()
         self.cache: CachedReads | None = None
         #: Says why the store does not serve, if the client can tell; otherwise "".
-        self.find_outage: Callable[[], str] = str
+        self.find_outage: Callable[[], str] = lambda: ""
         self._closed = False
         self._is_replacing_token = False
         self._own_loop = OwnLoop()

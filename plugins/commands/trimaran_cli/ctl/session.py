@@ -52,7 +52,11 @@ _NEXT: tuple[tuple[type[ApiError], str], ...] = (
         "see which rule decides: trimaran auth can-i. An administrator grants access in the policy file "
         "if the members have one, or with trimaran role grant-permission if they use stored roles",
     ),
-    (errors.NoSpace, "free up space: see trimaran usage, delete keys or compact, then trimaran alarm disarm"),
+    (
+        errors.NoSpace,
+        "free up space: see trimaran usage, and delete keys. If the members keep all history, also compact, "
+        "then trimaran alarm disarm",
+    ),
     (HistoryCompacted, "older keys are in the backups: see docs/backup.md, and trimaran revert --from URL"),
     (TimesUnavailable, "use a revision instead of a time; trimaran history KEY lists the revisions"),
     (errors.Compacted, "this revision was compacted: use a newer one"),

@@ -89,7 +89,7 @@ class MaintenanceService:
             when_current(call, partial(self._reply_alarms, call, request.alarm))
         else:
             if request.action == AlarmRequest.ACTIVATE and request.alarm == AlarmType.NOSPACE:
-                self._member.proposals.is_alarm_manual = True
+                self._member.proposals.manual_alarm = self._member.machine.alarms.no_space_ends
             call.propose(Kind.ALARM, request.SerializeToString())
 
     def _reply_alarms(self, call: ServedCall, alarm: int) -> None:

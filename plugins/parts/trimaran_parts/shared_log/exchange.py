@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
+from math import inf
 from typing import Final, Protocol
 
 import trio
@@ -63,6 +64,7 @@ class SharedExchange:
         self._absent: dict[int, int] = {}
         self._away = self._refused = self._leaving = False
         self._logged_at: dict[str, float] = {}
+        self._reset_at = -inf
         self._snapshot_began = 0.0
         self.failed_calls = 0
         self.wake = owner.wake
@@ -211,7 +213,7 @@ class SharedExchange:
         if error is None:
             if self._away and not self._order.appends_fail:
                 self._away = False
-                self._owner.log.info("order_reached")
+                self._report_end("order_reached")
             return
         self.failed_calls += 1
         text, now = str(error), self._member.timers.now
@@ -230,7 +232,15 @@ class SharedExchange:
         """Log the end of a write outage. Only a write shows that, because reads continue during the outage."""
         if self._refused:
             self._refused = False
-            self._owner.log.info("order_accepts_writes")
+            self._report_end("order_accepts_writes")
+
+    def _report_end(self, event: str) -> None:
+        """The next outage is reported at once, even with the same reason, unless the log keeps flapping."""
+        self._owner.log.info(event)
+        now = self._member.timers.now
+        if now - self._reset_at >= _QUIET_S:
+            self._reset_at = now
+            self._logged_at.clear()
 
 
 def _departure(member: int) -> bytes:

@@ -33,7 +33,8 @@ def is_automatic(member: Member) -> bool:
     By default, a member leaves an alarm that a client has raised through it, until it restarts.
     """
     config = member.config
-    is_kept = config.keeps_alarm or member.proposals.is_alarm_manual
+    is_manual = member.proposals.manual_alarm == member.machine.alarms.no_space_ends
+    is_kept = config.keeps_alarm or is_manual
     makes_space = config.is_embedded or config.compacts_when_full
     return config.auto_disarm_nospace or (makes_space and not is_kept)
 

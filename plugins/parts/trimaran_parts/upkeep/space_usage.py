@@ -14,7 +14,8 @@ from trimaran_support.sizes import size
 #: Records take at most this many times their size in a store. The rest of it is leases, users and empty tables.
 _OVERHEAD_MAX: Final = 3
 RETENTION_ADVICE: Final = (
-    'set auto_compaction_retention to bound the history, such as "1h", or to 0 to keep all of it (docs/tuning.md)'
+    'set auto_compaction_retention to bound the history, such as "1h", '
+    "or to 0 to keep all of it until writes fail (docs/tuning.md)"
 )
 
 
@@ -28,8 +29,16 @@ def usage_of(member: Member) -> Usage:
 
 
 def droppable_bytes(member: Member) -> int:
-    """The history that the member will drop when a write needs the space."""
-    return usage_of(member).history_bytes if member.config.compacts_when_full else 0
+    """The history that the member will drop when a write needs the space. Too much would silence the quota's alert."""
+    if not member.config.compacts_when_full:
+        return 0
+    store, estimate = member.store, usage_of(member).history_bytes
+    if not store.values.has_stubs:
+        return estimate
+    # The estimate assumes values of equal size, so only what is certain counts.
+    seen_bytes = store.index.old_versions.size_bytes(ENTRY_BYTES)
+    live_bytes_max = len(store.index.live) * member.config.max_request_bytes
+    return min(estimate, max(seen_bytes, member.used_bytes - live_bytes_max))
 
 
 def live_bytes_min(member: Member) -> int:

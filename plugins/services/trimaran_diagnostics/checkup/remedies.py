@@ -30,7 +30,7 @@ RENEW: Final = by_origin(
     "renew DIR", "replace the file with a new one from your CA; members load theirs without a restart"
 )
 FREE_SPACE: Final = (
-    "see `trimaran usage` and delete unneeded keys, then run `trimaran compaction REVISION` "
-    "and `trimaran defrag --cluster`"
+    "see `trimaran usage` and delete unneeded keys, or raise --quota-backend-bytes. If the members keep all history, "
+    "run `trimaran compaction REVISION` and `trimaran defrag --cluster`"
 )
 MOVE_LEADER: Final = "`trimaran move-leader MEMBER`"

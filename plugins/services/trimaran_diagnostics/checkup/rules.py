@@ -304,9 +304,10 @@ def _clocks(facts: Facts) -> Iterator[Finding]:
 
 def _lasting_bytes(reading: Reading) -> int:
     """What the quota counts, and the member cannot free by itself. Only etcd counts the free pages of its file."""
-    if reading.version.startswith("trimaran"):
-        return (reading.used_bytes or 0) - reading.droppable_bytes
-    return reading.size_bytes or 0
+    is_etcd = bool(reading.version) and not reading.version.startswith("trimaran")
+    if is_etcd:
+        return reading.size_bytes or 0
+    return (reading.used_bytes or 0) - reading.droppable_bytes
 
 
 def _quota_share(reading: Reading) -> float:
@@ -324,7 +325,7 @@ def _quota(facts: Facts) -> Iterator[Finding]:
     evidence = f"{fullest.name} stores {size(stored)} of {size(quota)} ({stored / quota:.0%})"
     if used < stored:
         evidence += f"; {size(used)} is in use"
-    step = f"{FREE_SPACE}; or raise --quota-backend-bytes"
+    step = FREE_SPACE
     if used < stored / 2:
         step = "run `trimaran defrag --cluster`"
     yield Finding(Severity.WARNING, f"the quota is nearly full on {_names(full)}", evidence, step)

@@ -101,6 +101,7 @@ CASES = {
     "80 % of the quota": (cluster(used_bytes=800), None),
     "more of the quota": (cluster(used_bytes=801), "quota"),
     "free pages in the file": (cluster(size_bytes=1500, used_bytes=500), None),
+    "free pages by a status alone": (alone(version="", size_bytes=1500, used_bytes=500), None),
     "free pages in etcd's file": (alone(version="3.7.0", size_bytes=801, used_bytes=500), "quota"),
     "history that will be dropped": (alone(revision=100_005, used_bytes=990, droppable_bytes=190), None),
     "live keys beside such history": (alone(used_bytes=990, droppable_bytes=189), "quota"),

@@ -107,6 +107,7 @@ def test_outage_under_a_running_member_shortens_nothing():
         cluster.world.log_server.heal()
         cluster.run(10)
         assert present(cluster.leader()) == BOTH
+        assert reopen(cluster, 1) == BOTH
 
 
 @pytest.mark.parametrize("error_s", [HOUR_S, -HOUR_S])
@@ -139,6 +140,30 @@ def test_member_whose_machine_was_paused_writes_no_early_deadline():
         host.wall_offset_s = HOUR_S
         cluster.start(host)
         assert host.member.lease_timers.left_s(leases(host)["leased"]) > 1.9 * HOUR_S
+
+
+@pytest.mark.parametrize("is_killed", [False, True])
+def test_deadline_that_was_written_right_after_a_pause_of_the_machine_is_replaced(is_killed):
+    with scripted(1, order=SHARED_LOG, is_embedded=True) as cluster:
+        [host] = cluster.hosts
+        cluster.world.shared_log.clock_error_s = HOUR_S
+        cluster.run_program(lambda program: program.client.put("expiring", b"", ttl_s=600))
+        cluster.run(15)
+        host.wall_offset_s = HOUR_S
+        assert reopen(cluster, 1, is_killed=is_killed) == ["expiring"]
+        assert reopen(cluster, 600) == []
+
+
+def test_second_outage_is_reported_although_it_has_the_same_reason():
+    with scripted(1, order=SHARED_LOG) as cluster:
+        [host] = cluster.hosts
+        for number in (1, 2):
+            before = len(cluster.events(host, "order_not_reached"))
+            cluster.world.log_server.down = True
+            cluster.run(2)
+            assert len(cluster.events(host, "order_not_reached")) > before
+            cluster.world.log_server.heal()
+            cluster.run_until(lambda number=number: len(cluster.events(host, "order_reached")) == number)
 
 
 @pytest.mark.parametrize("boot_id", [0, 7])

@@ -5,6 +5,7 @@ from dataclasses import replace
 import pytest
 
 from trimaran.api import errors
+from trimaran.api import messages as pb
 from trimaran_client.requests import Delete, Get
 from trimaran_testing.sim.plan_types import SHARED_LOG
 from trimaran_testing.sim.script import MILD, scripted
@@ -67,3 +68,16 @@ def test_cluster_that_keeps_its_history_fills_up(order):
             write(cluster, cluster.leader(), times=80)
         cluster.run(5)
         assert cluster.call(Get(b"key", revision=2)).kvs
+
+
+def test_manual_alarm_that_was_disarmed_does_not_keep_a_later_one():
+    with scripted(weather=SMALL) as cluster:
+        leader, (full, other) = cluster.leader(), cluster.followers()
+        for action, through in ((pb.AlarmRequest.ACTIVATE, leader), (pb.AlarmRequest.DEACTIVATE, other)):
+            request = pb.AlarmRequest(action=action, memberID=leader.id, alarm=pb.AlarmType.NOSPACE)
+            cluster.rpc("Maintenance/Alarm", request, through)
+        fill(cluster, full)
+        cluster.crash(full)
+        cluster.run_until(lambda: not leader.member.is_reachable(full.id))
+        cluster.call(Delete(b"live/", b"live0"), leader)
+        write(cluster, leader)

@@ -4,6 +4,7 @@ import errno
 import os
 import subprocess
 import sys
+from contextlib import nullcontext
 from unittest.mock import Mock
 
 import pytest
@@ -45,6 +46,14 @@ def test_commands_use_a_closed_store_without_its_tasks_and_leave_its_settings(tm
     assert command(data, f"get k --rev {revision}") == "k\n1\n"
     command(data, "snapshot save saved.db")
     assert (others(), has_host(data)) == (before, False)
+
+
+@pytest.mark.parametrize("retention", ["1h", 0])
+def test_command_drops_history_for_its_write_unless_all_is_kept(tmp_path, retention):
+    open_node_blocking(data_dir=tmp_path, quota_backend_bytes=1_000_000, auto_compaction_retention=retention).close()
+    with guest(tmp_path) as client, nullcontext() if retention else pytest.raises(errors.NoSpace):
+        for _ in range(20):
+            client.put("k", os.urandom(100_000))
 
 
 @pytest.mark.parametrize("name", [".", "missing"])

@@ -82,6 +82,8 @@ def test_host_keeps_its_state_on_disk(machine, tmp_path, is_encrypted):
 
 
 def test_storage_in_memory_means_no_cache(machine):
+    machine.open().close()
+    assert machine.cached
     with machine.open(storage="memory") as store:
         store.put("k", b"v")
     assert not machine.cached

@@ -64,7 +64,7 @@ def fill(stores):
         stores[number % len(stores)].put("k", VALUE)
 
 
-@pytest.mark.parametrize("retention", [None, "24h"])
+@pytest.mark.parametrize("retention", [None, "1h"])
 def test_history_never_stops_the_cluster_even_if_a_member_stays_down(retention, caplog):
     retentions = dict.fromkeys("abc", retention)
     with opened("abc", **retentions) as stores:
@@ -75,12 +75,9 @@ def test_history_never_stops_the_cluster_even_if_a_member_stays_down(retention, 
         assert stores[0].get("k", revision=stores[0].put("k", b"v").revision - 2).value == VALUE
 
 
-@pytest.mark.parametrize("retention", ["0", "25h"])
-@pytest.mark.parametrize("is_down", [False, True])
-def test_other_retention_of_any_voter_is_never_cut_short(retention, is_down):
-    with opened("abc", c=retention) as stores:
+def test_cluster_keeps_its_history_if_every_member_has_a_retention_of_0():
+    with opened("abc", **dict.fromkeys("abc", "0")) as stores:
         stores[2].put("k", b"first")
-    with opened("ab" if is_down else "abc", c=retention) as stores:
         with pytest.raises(errors.NoSpace):
             fill(stores)
         assert stores[0].get("k", revision=2).value == b"first"
