@@ -93,7 +93,10 @@ LIBRARIES = {
     "trimaran_parts.callers": {"trimaran_client"},
     "trimaran_client": {"trimaran_h2"},
     "trimaran_django": {"trimaran_client"},
-    "trimaran_host": {"trimaran_backup", "trimaran_client", "trimaran_etcd", "trimaran_settings", "trimaran_tools"},
+    "trimaran_host": {
+        "trimaran_backup", "trimaran_client", "trimaran_etcd", "trimaran_parts.shared_log", "trimaran_settings", "trimaran_tools",
+    },
+    "trimaran_parts.metrics": {"trimaran_parts.upkeep"},
     "trimaran_parts.maintenance": {"trimaran_snapshot", "trimaran_parts.upkeep"},
     "trimaran_parts.assembly": {*PARTS, "trimaran_support"},
     "trimaran_parts.service_host": {"trimaran_parts.callers", "trimaran_client"},

@@ -48,8 +48,8 @@ class OwnEnd:
                 yield node
             return
         flags = ["--quota-backend-bytes", str(quota_bytes)] if quota_bytes else []
-        if quota_bytes and self.is_etcd:
-            flags += servers.ETCD_COMMIT_EVERY_WRITE
+        if quota_bytes:
+            flags += servers.ETCD_COMMIT_EVERY_WRITE if self.is_etcd else ["--auto-compact-when-full=false"]
         describe = servers.etcd if self.is_etcd else servers.trimaran
         # Blocking calls are fine here: no other task has to run meanwhile.
         with servers.running(describe(self.folder, *flags)) as server:

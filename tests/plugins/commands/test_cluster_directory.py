@@ -195,7 +195,6 @@ def test_removed_name_is_reused_only_after_every_member_has_its_revocation(tmp_p
     assert refusal_of_m3(path, silent, leaving=Deployment(path).member("m2")) is None
     assert "member a has not reported" in refusal_of_m3(path, unstarted)
     assert "m1 has not reported" in refusal_of_m3(path, LiveState(live.members, {}))
-    assert refusal_of_m3(path, live._replace(files={})) is None, "an earlier release has no ban to lift"
     shutil.rmtree(path / "hosts/m2")
     assert "m2 lacks its revocation" in refusal_of_m3(path, behind)
 

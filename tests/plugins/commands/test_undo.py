@@ -228,8 +228,16 @@ def test_compacted_history_names_the_oldest_point_and_the_backups(server):
     assert "before revision 3 has been compacted" in trimaran(server, "history", "/app/", "--prefix").err
 
 
-def test_a_full_store_stops_the_revert_with_a_warning_not_to_compact(tmp_path):
+def test_revert_finishes_although_its_writes_drop_the_history_that_it_restores(tmp_path):
     with running(trimaran_server(tmp_path, "--quota-backend-bytes", "4000000")) as member:
+        good = delete_many(member, 300, bytes(8000))
+        assert trimaran(member, "revert", "/app/", "--prefix", "--to-rev", good, "--yes").code == 0
+        assert count(member) == 300
+
+
+def test_a_full_store_stops_the_revert_with_a_warning_not_to_compact(tmp_path):
+    flags = ("--quota-backend-bytes", "4000000", "--auto-compact-when-full=false")
+    with running(trimaran_server(tmp_path, *flags)) as member:
         good = delete_many(member, 300, bytes(8000))
         done = trimaran(member, "revert", "/app/", "--prefix", "--to-rev", good, "--yes")
         assert (done.code, "database space exceeded" in done.err) == (1, True)

@@ -97,7 +97,7 @@ def test_member_reaches_its_quota_and_recovers_after_a_defragmentation(example, 
             client.put("k", os.urandom(100_000))
 
     with (
-        member(example, tmp_path, "--quota-backend-bytes=4000000") as server,
+        member(example, tmp_path, "--quota-backend-bytes=4000000", "--auto-compact-when-full=false") as server,
         connect_blocking(server.address) as client,
     ):
         with pytest.raises(errors.NoSpace):

@@ -3,8 +3,9 @@
 gate.py           stops all changes to the keys
 config.py         the member's limits
 timers.py         callbacks by due time
-host.py           what the member needs from the program that runs it
 steps.py          generators for work that waits
+log_clock.py      the clock of a shared log
+host.py           what the member needs from the program that runs it
 quota.py          limits that clients share
 fair_queue.py     a queue that is fair between clients
 activity.py       where the member's time goes

@@ -64,7 +64,10 @@ def test_seed_gives_the_same_run_in_every_process(clients: str) -> None:
 
 def seed_with_every_feature(order: str) -> int:
     def has_all(seed: int) -> bool:
-        features = make_plan(seed, RunSettings(3, EXPIRY_S, order=order)).features
+        plan = make_plan(seed, RunSettings(3, EXPIRY_S, order=order))
+        if order == SHARED_LOG and any(fault.kind == "outage" for fault in plan.faults):
+            return False  # the backup's task would not run for long enough
+        features = plan.features
         return features.encrypted and features.auth and features.policy and features.audit and features.compaction
 
     return next(filter(has_all, count()))

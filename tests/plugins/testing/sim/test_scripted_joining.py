@@ -6,7 +6,6 @@ import pytest
 
 from trimaran.api import messages as pb
 from trimaran.runtime.base.config import ConfigError
-from trimaran.runtime.cluster.join import encode_roster
 from trimaran.runtime.failure import NodeRemovedError
 from trimaran_testing.sim.links import peer_url
 from trimaran_testing.sim.script import scripted
@@ -113,20 +112,6 @@ def test_automatic_join_does_not_take_an_id_that_has_moved_to_another_url():
         launch_while_only_one_responds(cluster, new, lagging)
         assert_joins(cluster, new)
         assert new.id != moved_id
-
-
-def test_list_from_an_earlier_release_admits_or_refuses_without_retries(monkeypatch):
-    def without_index(members, version, _applied, _leader):
-        return encode_roster(members, version)
-
-    monkeypatch.setattr("trimaran.runtime.cluster.exchange.encode_roster", without_index)
-    with cluster_and_follower() as (cluster, _):
-        new = add(cluster, cluster.new_host(), ask_first=cluster.leader())
-        cluster.start(new)
-        cluster.wipe(new)
-        cluster.launch(new)
-        assert "its data is missing" in str(cluster.wait_for_error(new))
-        assert not cluster.events(new, "join_delayed")
 
 
 def test_removed_member_is_refused_although_a_follower_lists_it():

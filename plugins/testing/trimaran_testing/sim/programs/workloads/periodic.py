@@ -9,7 +9,7 @@ import anyio
 
 from trimaran_client.periodic.run import Run
 from trimaran_testing.sim.loop import SECOND_US
-from trimaran_testing.sim.programs.plan import has_wrong_clock, name_of
+from trimaran_testing.sim.programs.plan import REMOTE, has_wrong_clock, name_of
 from trimaran_testing.sim.programs.program import RECOVERY_US, Program
 from trimaran_testing.sim.programs.workloads.holders import Holder, holding
 
@@ -39,7 +39,9 @@ async def run_periodically(program: Program) -> None:
             await job.stop()
             job.start(function)
     # Once a worker whose clock is ahead has left, the job may pause for longer than the simulation lasts (schedule.py).
-    count = runs.count_before_draining if has_wrong_clock(program.world.plan) else len(runs.due_at)
+    # Embedded programs share their member's client, where one's worker replaces the other's.
+    may_depend_on_others = has_wrong_clock(program.world.plan) or program.wanted.access != REMOTE
+    count = runs.count_before_draining if may_depend_on_others else len(runs.due_at)
     while len(runs.due_at) == count:  # noqa: ASYNC110  # it never ends if the job has stopped
         await anyio.sleep(0.2)
     await job.stop()
