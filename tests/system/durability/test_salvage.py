@@ -240,7 +240,8 @@ def test_segment_with_a_damaged_header_that_is_cut_between_records_is_doubted(tm
 
 
 def test_write_that_a_lost_alarm_may_have_refused_is_doubtful(tmp_path):
-    config, member = stopped(tmp_path, has_log=True), b"a member"
+    config = replace(stopped(tmp_path, has_log=True), auto_compact_when_full=False)
+    member = b"a member"
     alarm = pb.AlarmRequest(
         action=pb.AlarmRequest.ACTIVATE, alarm=pb.AlarmType.NOSPACE, memberID=int.from_bytes(member)
     )

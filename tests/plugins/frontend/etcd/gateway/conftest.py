@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import fcntl
 import os
 import subprocess
 import sys
@@ -47,6 +48,12 @@ def client_python(pytestconfig: pytest.Config, tmp_path_factory: pytest.TempPath
     """Python in an environment with CLIENTS, created once in pytest's cache; skips the test if that is impossible."""
     cache = getattr(pytestconfig, "cache", None)  # missing with -p no:cacheprovider
     directory: Path = tmp_path_factory.mktemp("clients") if cache is None else cache.mkdir("gateway-clients")
+    with (directory / "lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)  # other workers share the cache
+        return _with_clients(directory)
+
+
+def _with_clients(directory: Path) -> Path:
     python = directory / "venv" / "bin" / "python"
     made = directory / "made-of"
     wanted = "\n".join((sys.version, *CLIENTS))
