@@ -139,8 +139,9 @@ def test_application_keeps_serving_and_keeps_its_data_through_its_deployments(tm
         site.reload(overlaps=True)
         site.reload(older, overlaps=False)
         site.reload(overlaps=False)
+        site.reload(overlaps=True, backup_url="backup")  # a store that has never had a backup refuses backup_restore
         site.reload(overlaps=True, backup_url="backup", backup_restore=True)
-        assert releases(data) == [PREVIOUS_VERSION, trimaran.__version__] * 2 + [trimaran.__version__]
+        assert releases(data) == [PREVIOUS_VERSION, trimaran.__version__] * 2 + [trimaran.__version__] * 2
         assert not site.lost
         replace_host(data)
         assert site.write()

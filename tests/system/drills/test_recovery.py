@@ -30,7 +30,9 @@ def world() -> Iterator[World]:
     with real_disk("drill-") as directory:
         world = World(directory)
         try:
-            world.start(f"quota-backend-bytes = {QUOTA_BYTES}", 'corrupt-check-time = "1s"')
+            world.start(
+                f"quota-backend-bytes = {QUOTA_BYTES}", "auto-compact-when-full = false", 'corrupt-check-time = "1s"'
+            )
             yield world
         finally:
             world.close()

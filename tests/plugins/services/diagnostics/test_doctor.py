@@ -185,6 +185,7 @@ def test_filling_store_is_reported_up_to_its_alarm(make, tmp_path: Path) -> None
     server = make(tmp_path, "--quota-backend-bytes", "8000000")
     if server.kind == "trimaran":
         server.command += ["--storage", "memory"]  # SQLite's size varies with its WAL
+        server.command += ["--auto-compact-when-full=false"]
     with servers.running(server), trimaran.connect_blocking(server.url) as client:
         first, *others = run(server.url, *LOAD).output.splitlines()
         assert first == f"No problems found{' in what could be checked' * (server.kind == 'etcd')} on 1 member."

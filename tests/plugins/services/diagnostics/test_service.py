@@ -164,7 +164,9 @@ def test_survivor_without_a_quorum_responds_and_names_the_missing_members(tmp_pa
 
 def test_learner_of_a_full_cluster_reports_for_all_members(tmp_path):
     async def main():
-        async with open_cluster(1, tmp_path, quota_backend_bytes=200_000, auto_compact_when_full=False, **TIMERS) as cluster:
+        async with open_cluster(
+            1, tmp_path, quota_backend_bytes=200_000, auto_compact_when_full=False, **TIMERS
+        ) as cluster:
             voter = cluster.clients["m1"]
             await voter.cluster.add(["local://m2:1"], learner=True)
             cluster.add("m2")
