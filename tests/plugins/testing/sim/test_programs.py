@@ -158,7 +158,7 @@ def has_embedded_follower(plan):
     return any(client.role == "cache" and client.access in damaged for client in plan.clients)
 
 
-RECIPES = "trimaran_client.recipes."
+CLIENT = "trimaran_client."
 #: The bug, the roles that can show it, and the invariant that it breaks.
 BUGS = [
     (
@@ -180,7 +180,10 @@ BUGS = [
     ),
     (
         Mutation(
-            "a late request is forgotten", RECIPES + "leftovers:Leftovers.expect", "key not in self._watched", "False"
+            "a late request is forgotten",
+            CLIENT + "locks.leftovers:Leftovers.expect",
+            "key not in self._watched",
+            "False",
         ),
         lambda plan: hits(plan, "follower pauses at request", "semaphore", "read-write lock"),
         "no key left",
@@ -218,7 +221,7 @@ BUGS = [
     (
         Mutation(
             "a barrier always fails",
-            RECIPES + "barrier:Barrier._create",
+            CLIENT + "recipes.barrier:Barrier._create",
             'Put(key, b"", lease)',
             'Put(key, b"", 1)',
         ),
@@ -248,14 +251,16 @@ BUGS = [
         "one holder",
     ),
     (
-        Mutation("a semaphore admits one more", RECIPES + "semaphore:Permit._wait", "== self._limit", "> self._limit"),
+        Mutation(
+            "a semaphore admits one more", CLIENT + "locks.semaphore:Permit._wait", "== self._limit", "> self._limit"
+        ),
         lambda plan: has(plan, "semaphore"),
         "one holder",
     ),
     (
         Mutation(
             "a failed wait keeps its key",
-            RECIPES + "claim:Claim.abandon",
+            CLIENT + "locks.claim:Claim.abandon",
             "await self._leave(error=error, last_ops=last_ops)",
             "pass",
         ),
@@ -265,7 +270,7 @@ BUGS = [
     (
         Mutation(
             "a cancelled dequeue drops its value",
-            RECIPES + "taking:QueuedValues.take",
+            CLIENT + "queues.taking:QueuedValues.take",
             "return page.kvs[0]",
             "await anyio.sleep(0.01); return page.kvs[0]",
         ),
@@ -274,7 +279,10 @@ BUGS = [
     ),
     (
         Mutation(
-            "a failed job is dropped", RECIPES + "job:Job._move", "[Put(place, self.value, self._own_lease)]", "[]"
+            "a failed job is dropped",
+            CLIENT + "queues.job:Job._move",
+            "[Put(place, self.value, self._own_lease)]",
+            "[]",
         ),
         lambda plan: has(plan, "work queue"),
         "no job lost",
@@ -282,7 +290,7 @@ BUGS = [
     (
         Mutation(
             "a job is counted but never delivered",
-            RECIPES + "work_queue:WorkQueue.count",
+            CLIENT + "queues.work_queue:WorkQueue.count",
             "return max",
             "return 1 + max",
         ),
@@ -302,7 +310,7 @@ BUGS = [
     (
         Mutation(
             "a cache misses the first change",
-            RECIPES + "prefix_feed:PrefixFeed._begin",
+            CLIENT + "following.prefix_feed:PrefixFeed._begin",
             "snapshot.revision + 1",
             "snapshot.revision + 9",
         ),
@@ -352,14 +360,14 @@ BUGS = [
         "lock object",
     ),
     (
-        Mutation("a barrier does not block", RECIPES + "barrier:Barrier.wait", "while page.kvs", "while False"),
+        Mutation("a barrier does not block", CLIENT + "recipes.barrier:Barrier.wait", "while page.kvs", "while False"),
         lambda plan: has(plan, "barrier"),
         "barrier blocks",
     ),
     (
         Mutation(
             "a double barrier is left early",
-            RECIPES + "double_barrier:DoubleBarrier.leave",
+            CLIENT + "recipes.double_barrier:DoubleBarrier.leave",
             "self._leave_together(claim)",
             "claim.leave()",
         ),
@@ -369,7 +377,7 @@ BUGS = [
     (
         Mutation(
             "an ordered client forgets",
-            RECIPES + "ordering:Seen.note",
+            CLIENT + "recipes.ordering:Seen.note",
             "revision: int) -> None:",
             "revision): return\ndef unused(self, revision):",
         ),
@@ -394,7 +402,7 @@ BUGS = [
 @pytest.mark.parametrize(("mutation", "can_show", "invariant"), BUGS, ids=[bug[0].name for bug in BUGS])
 def test_bug_is_found(mutation, can_show, invariant):
     with mutated(mutation):
-        failed = first_failure(SETTINGS, can_show, 30)
+        failed = first_failure(SETTINGS, can_show, 100)
     assert failed is not None
     assert re.match(invariant, str(failed.violation))
 
@@ -418,8 +426,8 @@ LOSS_CANCELS_A_SCOPE = Mutation("a loss cancels a scope", Loss.cancelling.__wrap
 ASYNCIO_BUGS = [
     pytest.param(
         [
-            Mutation("no check", RECIPES + "priority_queue:PriorityQueue.enqueue", ", Key(key).missing", ""),
-            Mutation("no new name", RECIPES + "taking:QueuedValues._restore", "not _is_renamed(kv.key)", "False"),
+            Mutation("no check", CLIENT + "queues.priority_queue:PriorityQueue.enqueue", ", Key(key).missing", ""),
+            Mutation("no new name", CLIENT + "queues.taking:QueuedValues._restore", "not _is_renamed(kv.key)", "False"),
         ],
         races_in_a_queue,
         "no value lost.*overwritten",

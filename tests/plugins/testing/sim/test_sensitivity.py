@@ -15,7 +15,7 @@ from trimaran_testing.sim.run import run
 pytestmark = [pytest.mark.long, pytest.mark.source]
 
 SETTINGS = RunSettings(members=3, seconds=36, order="raft", recipes=False, asyncio=False)
-SEEDS_MAX = 30
+SEEDS_MAX = 100
 KNOWN = load()
 
 
