@@ -46,7 +46,7 @@ groups:
       - alert: TrimaranQuotaNearlyFull
         expr: >-
           (etcd_mvcc_db_total_size_in_use_in_bytes{job=~".*trimaran.*"} - trimaran_droppable_history_bytes
-            or etcd_mvcc_db_total_size_in_use_in_bytes{job=~".*trimaran.*"})
+          or etcd_mvcc_db_total_size_in_use_in_bytes{job=~".*trimaran.*"})
           / (etcd_server_quota_backend_bytes{job=~".*trimaran.*"} > 0) > 0.8
         for: 10m
         labels: {severity: warning}
