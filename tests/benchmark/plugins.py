@@ -33,6 +33,11 @@ def policy_flags(folder: Path, rules: int) -> list[str]:
     return ["--authorization", "policy", "--policy-file", str(path)]
 
 
+def audit_flags(folder: Path, on_failure: str) -> list[str]:
+    log = folder / f"audit-{on_failure}.log"
+    return ["--audit-log", str(log), "--plugin-option", f"observer.audit.on_failure={on_failure}"]
+
+
 def deployments(folder: Path) -> dict[str, list[str]]:
     key = folder / "data.key"
     add_key = [sys.executable, "-m", "trimaran", "encryption", "add-key", str(key)]
@@ -41,7 +46,8 @@ def deployments(folder: Path) -> dict[str, list[str]]:
         "default": [],
         "policy, 10 rules": policy_flags(folder, 10),
         "policy, 10,000 rules": policy_flags(folder, 10_000),
-        "policy and audit": [*policy_flags(folder, 10), "--audit-log", str(folder / "audit.log")],
+        "policy, audit refuse": [*policy_flags(folder, 10), *audit_flags(folder, "refuse")],
+        "policy, audit drop": [*policy_flags(folder, 10), *audit_flags(folder, "drop")],
         "encrypted": ["--wrappers", "encrypted", "--plugin-option", f"wrapper.encrypted.key_file={key}"],
         _TOP: [],
         "continuous backup": ["--backup-url", str(folder / "archive")],
@@ -71,8 +77,9 @@ def sign_in(server: Server) -> list[str]:
 @click.option(
     "--earlier", type=click.Path(exists=True), help="Also the default deployment of the build installed there."
 )
+@click.option("--only", default="", help="Only the default deployment, and those with this text in their names.")
 @click.option("--dir", "folder", type=click.Path(path_type=Path), default=Path(".bench-plugins"))
-def main(rounds: int, requests: int, earlier: str | None, folder: Path) -> None:
+def main(rounds: int, requests: int, earlier: str | None, only: str, folder: Path) -> None:
     folder = folder.absolute()
     folder.mkdir(parents=True)
     with ExitStack() as stack:
@@ -80,13 +87,15 @@ def main(rounds: int, requests: int, earlier: str | None, folder: Path) -> None:
         servers = {
             name: trimaran(folder / str(number), *flags)
             for number, (name, flags) in enumerate(deployments(folder).items())
+            if name == "default" or only in name
         }
         if earlier:
             servers["earlier build"] = trimaran(folder / "earlier")
             servers["earlier build"].environment["PYTHONPATH"] = earlier
         for server in servers.values():
             stack.enter_context(running(server))
-        stack.enter_context(watched_by_top(servers[_TOP]))
+        if _TOP in servers:
+            stack.enter_context(watched_by_top(servers[_TOP]))
         headers = {name: sign_in(server) if "policy" in name else [] for name, server in servers.items()}
         rates = [
             {name: rate(server, PUT, _SHAPE, requests, folder, headers[name]) for name, server in servers.items()}
@@ -98,8 +107,9 @@ def main(rounds: int, requests: int, earlier: str | None, folder: Path) -> None:
                 f"{name:22} {statistics.median(each[name] for each in rates):8,.0f}/s   "
                 f"{statistics.median(ratios):.2f} of default ({ratios[0]:.2f} to {ratios[-1]:.2f})"
             )
-        with (folder / "audit.log").open() as lines:
-            click.echo(f"audit records: {sum(1 for _ in lines):,} for {rounds * requests:,} puts")
+        for log in sorted(folder.glob("audit-*.log")):
+            with log.open() as lines:
+                click.echo(f"{log.name}: {sum(1 for _ in lines):,} records for {rounds * requests:,} puts")
 
 
 if __name__ == "__main__":

@@ -30,8 +30,8 @@ class AuditOptions:
         file: the log file; the same as `--audit-log`.
         reads: also record reads that were allowed.
         values: also record values, and the errors of admission checks, which may quote them.
-        on_failure: while the disk is full or too slow, `"drop"` records or `"refuse"` requests. With the second, a
-            write is acknowledged only when its record is on disk.
+        on_failure: while the disk is full or too slow, `"refuse"` requests or `"drop"` records. With the first, a
+            write is acknowledged only when its record is on disk. With the second, a crash can lose records too.
         denials_per_second: how many denied or rejected requests of one caller are recorded, after a burst of 100 times as
             many. The others are counted. `inf` records all.
     """
@@ -39,7 +39,7 @@ class AuditOptions:
     file: str | Path = ""
     reads: bool = False
     values: bool = False
-    on_failure: Literal["drop", "refuse"] = "drop"
+    on_failure: Literal["drop", "refuse"] = "refuse"
     denials_per_second: float = 1.0
 
     def __post_init__(self) -> None:

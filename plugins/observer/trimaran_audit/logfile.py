@@ -9,8 +9,11 @@ from __future__ import annotations
 import os
 import stat
 from pathlib import Path
+from typing import Final
 
 from trimaran.disk.fsync import fsync_data, fsync_dir
+
+_ADVICE: Final = "To accept writes that may not be recorded, set the plugin option observer.audit.on_failure=drop"
 
 
 class LogFile:
@@ -24,6 +27,14 @@ class LogFile:
         self._open()
 
     def append(self, lines: bytes) -> None:
+        try:
+            self._append(lines)
+        except OSError as error:
+            if self._durable:  # the member now refuses writes, and logs this text
+                raise _with_advice(f"cannot write {self._path}", error) from error
+            raise
+
+    def _append(self, lines: bytes) -> None:
         if self._fd < 0:
             raise OSError(f"the audit log {self._path} is closed")
         if self._was_rotated():
@@ -56,12 +67,18 @@ class LogFile:
             regular = stat.S_ISREG(status.st_mode)
             mid_line = regular and status.st_size > 0 and not self._ends_with_newline(status.st_size)
             if regular and self._durable:
-                fsync_dir(self._path.resolve().parent)
+                self._sync_directory()
         except OSError:
             os.close(fd)
             raise
         self.close()
         self._fd, self._status, self._regular, self._mid_line = fd, status, regular, mid_line
+
+    def _sync_directory(self) -> None:
+        try:
+            fsync_dir(self._path.resolve().parent)
+        except OSError as error:
+            raise _with_advice("cannot sync its directory", error) from error
 
     def _ends_with_newline(self, size: int) -> bool:
         """It may not, after a crash."""
@@ -84,3 +101,8 @@ class LogFile:
             # Counted from the end, because copytruncate may have emptied the file since the write.
             os.ftruncate(self._fd, max(os.fstat(self._fd).st_size - written, 0))
             self._mid_line = was_mid_line
+
+
+def _with_advice(what: str, error: OSError) -> OSError:
+    text = str(error.strerror or error).removesuffix(f". {_ADVICE}")  # an append may have had to open the file again
+    return OSError(error.errno, f"{what}: {text}. {_ADVICE}")

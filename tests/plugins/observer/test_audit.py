@@ -7,6 +7,7 @@ import os
 import subprocess
 from collections import Counter
 from contextlib import suppress
+from unittest.mock import Mock
 from urllib.error import HTTPError
 from urllib.request import urlopen
 
@@ -185,9 +186,26 @@ def test_a_failed_batch_is_neither_torn_nor_repeated(path, room):
     assert revisions(path) == [1, 2, 3]
 
 
+def test_by_default_responses_wait_for_one_sync_of_their_whole_batch(path, monkeypatch):
+    monkeypatch.setattr(logfile, "fsync_data", sync := Mock())
+    with Context(trimaran_observer(), file=path) as context:
+        assert context.opened.before_response
+        context.opened.record([event(revision=number) for number in range(100)])
+        assert (len(records(path)), sync.call_count) == (100, 1)
+
+
+def test_a_failure_names_the_option_that_gets_past_it(path, monkeypatch):
+    monkeypatch.setattr(logfile, "fsync_data", no_space)
+    with Context(trimaran_observer(), file=path) as context, pytest.raises(OSError, match=r"No space.*on_failure=drop"):
+        context.opened.record([event()])
+    monkeypatch.setattr(logfile, "fsync_dir", no_space)
+    with pytest.raises(OSError, match=r"cannot sync its directory.*on_failure=drop"):
+        logfile.LogFile(path, durable=True)
+
+
 def test_a_torn_line_that_cannot_be_removed_does_not_spoil_the_next(path):
     path.write_text('{"time":"from a cra')
-    with Context(trimaran_observer(), file=path) as context:
+    with Context(trimaran_observer(), file=path, on_failure="drop") as context:
         assert not context.opened.required
         context.opened.record([event(revision=1)])
         with pytest.MonkeyPatch.context() as patch:
@@ -202,7 +220,7 @@ def test_a_torn_line_that_cannot_be_removed_does_not_spoil_the_next(path):
 @pytest.mark.skipif(not os.path.exists("/dev/full"), reason="needs /dev/full")
 def test_a_member_acknowledges_no_write_while_the_disk_is_full_and_then_records_all_that_it_applied(path):
     path.symlink_to("/dev/full")
-    with audited(path, on_failure="refuse", settings={"listen_client_urls": "http://127.0.0.1:0"}) as node:
+    with audited(path, settings={"listen_client_urls": "http://127.0.0.1:0"}) as node:
         with pytest.raises(errors.DeadlineExceeded):
             node.using(timeout_s=0.5).put("k", b"v")
         wait_for("the failure shows", lambda: not ready(node))
