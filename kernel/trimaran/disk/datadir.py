@@ -17,6 +17,7 @@ from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from types import TracebackType
 
+from trimaran.disk.cleaners import CleanerGuard
 from trimaran.disk.directory_id import ID_LINE, checked_id, new_directory_id
 from trimaran.disk.forks import release_in_children
 from trimaran.disk.fsync import fsync_dir, replace_file
@@ -69,7 +70,7 @@ class DataDir:
             0600 anyway; log a warning.
     """
 
-    __slots__ = ("__weakref__", "_lock_fd", "_lock_id", "_process_id", "open_to_others", "path")
+    __slots__ = ("__weakref__", "_guards", "_lock_fd", "_lock_id", "_process_id", "open_to_others", "path")
 
     def __init__(self, path: Path, lock_fd: int, open_to_others: bool) -> None:
         self.path = path
@@ -78,6 +79,7 @@ class DataDir:
         self._lock_id = _file_id(lock_fd)
         self._process_id = _holders[self._lock_id] = os.getpid()
         release_in_children(self)
+        self._guards = [CleanerGuard(path)]
 
     def fileno(self) -> int:
         return -1 if self._lock_fd is None else self._lock_fd
@@ -159,6 +161,7 @@ class DataDir:
         try:
             if chosen and (wal_dir is None or link.resolve() == wal_dir.resolve()):
                 _write_format(self.path, read_format(self.path))
+                self._guards.append(CleanerGuard(link))
                 return link
             assert wal_dir is not None
             if chosen or self._has_stores():
@@ -177,6 +180,7 @@ class DataDir:
             _write_format(self.path, read_format(self.path))
         except OSError as error:
             raise StorageError(f"--wal-dir {wal_dir} cannot be used: {error.strerror or error}") from error
+        self._guards.append(CleanerGuard(link))
         return link
 
     def adopt(self, made: Path) -> None:
@@ -195,6 +199,8 @@ class DataDir:
         if lock_fd is None:
             return
         try:
+            for guard in self._guards:
+                guard.close()
             if self._process_id == os.getpid():
                 _holders.pop(self._lock_id, None)
                 # The file is not deleted: otherwise two processes could lock two different files of the same name.

@@ -24,6 +24,7 @@ from trimaran.api import errors
 from trimaran.api.call import Method
 from trimaran.api.learner_policy import LearnerMode
 from trimaran.api.messages import AlarmType
+from trimaran.disk.cleaners import CleanerGuard
 from trimaran.hooks.discovery import import_plugin
 from trimaran.hooks.frontend import Condition, Frontend
 from trimaran.hooks.loader import PluginError, Plugins, make_options
@@ -497,6 +498,8 @@ async def open_node(
     async with open_policies(config, plugins, log, parts.observers) as policies:
         warn_if_replaced(config.data_dir, log)
         stores = open_stores(config, plugins, log, to_serve=True)
+        # Without a store on disk, as over a shared log, the directory may still have a host's locks and settings.
+        guard = CleanerGuard(config.data_dir)
         try:
             if config.auto_tls or config.peer_auto_tls:
                 config = parts.self_signed(config)
@@ -515,6 +518,7 @@ async def open_node(
             finally:
                 peers.close()
         finally:
+            guard.close()
             with trio.CancelScope(shield=True):
                 await stores.close()
 

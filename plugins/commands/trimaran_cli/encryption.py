@@ -10,9 +10,11 @@ from pathlib import Path
 import click
 
 from trimaran.flock import wait_for_lock
+from trimaran.platforms import require_posix
 from trimaran_cli.ctl.grammar import CtlGroup
 from trimaran_cli.rotation import reencrypt, status
 from trimaran_cli.values import UserPath
+from trimaran_client.file_locks import LockFile
 from trimaran_encrypted.cipher import Key, new_key
 from trimaran_encrypted.key_file import KeyFile, KeyFileError, read_key_file, retired_path, write_key_file
 
@@ -108,7 +110,7 @@ def restore_key(file: Path, key_id: str, source: Path | None) -> None:
 @_file
 def list_keys(file: Path) -> None:
     """Print the ID and the role of each key in FILE."""
-    with _locked(file):
+    with _reporting_errors():  # no lock: the file is replaced atomically, and its directory may be read-only
         contents = read_key_file(file)
     for key in contents.keys:
         click.echo(f"{key.id} {contents.role(key)}")
@@ -122,14 +124,30 @@ def _find(file: Path, contents: KeyFile, key_id: str) -> Key:
 
 
 @contextmanager
-def _locked(file: Path) -> Iterator[None]:
-    """Lock the file's directory, so that concurrent commands cannot lose a key. Also reports errors."""
+def _reporting_errors() -> Iterator[None]:
     try:
-        descriptor = os.open(file.resolve().parent, os.O_RDONLY)
-        try:
-            wait_for_lock(descriptor)
-            yield
-        finally:
-            os.close(descriptor)
+        yield
     except (KeyFileError, OSError) as error:
         raise click.ClickException(str(error)) from error
+
+
+@contextmanager
+def _locked(file: Path) -> Iterator[None]:
+    """Keep concurrent commands from losing a key. Also reports errors.
+
+    The lock is a temporary file: the key file is replaced at each change, and an open store may have locked the directory.
+    """
+    require_posix("changing a key file")
+    real = file.resolve()
+    path = real.with_name(f".{real.name}.lock")
+    with _reporting_errors():
+        while True:
+            with LockFile(path, os.open(path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o600)) as lock:
+                wait_for_lock(lock.fileno())
+                if not lock.is_in_place():  # the previous holder has deleted it
+                    continue
+                try:
+                    yield
+                finally:
+                    path.unlink(missing_ok=True)
+                return

@@ -3,13 +3,16 @@
 import io
 import os
 import stat
+from concurrent.futures import ThreadPoolExecutor
 from random import Random
 
 import pytest
 from nacl import bindings
 
 from tests.plugins.storage.encrypted.keys import activate_new_key, add_key, cli
+from trimaran.disk.datadir import open_data_dir
 from trimaran.hooks.storage import StorageCorruptError, StorageError
+from trimaran_cli.encryption import add_key as add_key_command
 from trimaran_encrypted import Keyring
 from trimaran_encrypted.cipher import OVERHEAD_BYTES, new_key
 from trimaran_encrypted.files import BLOCK_BYTES, MAGIC, StreamEncoder, encrypt_temporary_file, open_stream
@@ -113,6 +116,19 @@ def test_key_commands(tmp_path):
     assert cli("encryption", "list-keys", file).stdout == f"{second} active\n"
     assert stat.S_IMODE(file.stat().st_mode) == 0o640
     assert set(tmp_path.iterdir()) == {file, tmp_path / f"data.key.{first}.retired"}
+
+
+def test_key_file_in_the_directory_of_an_open_store_can_be_changed(tmp_path):
+    with open_data_dir(tmp_path):
+        activate_new_key(tmp_path / "data.key")
+
+
+def test_concurrent_commands_lose_no_key(tmp_path):
+    file = tmp_path / "data.key"
+    with ThreadPoolExecutor(8) as pool:
+        list(pool.map(add_key_command.callback, [file] * 24))
+    assert len(read_key_file(file).keys) == 24
+    assert list(tmp_path.iterdir()) == [file]
 
 
 @pytest.mark.parametrize(
