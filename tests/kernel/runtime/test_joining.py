@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
 from tests.next_version import NEXT, OWN
 from tests.system.durability.nodes import settings
 from trimaran.hooks.loader import Plugins
-from trimaran.hooks.storage import StorageCorruptError
+from trimaran.hooks.storage import LogContents, StorageCorruptError
 from trimaran.mvcc.batch import WriteBatch
 from trimaran.raft import ConfChange, ConfChangeKind, Entry, EntryKind, HardState
 from trimaran.runtime.base.config import ConfigError
@@ -18,9 +19,10 @@ from trimaran.runtime.cluster.new_cluster import alone
 from trimaran.runtime.links.greeting import Greeting, GreetingResult, Purpose, check_greeting, decode_greeting
 from trimaran.runtime.storage.identity import Identity, read_identity, write_identity
 from trimaran.runtime.storage.stores import open_stores
+from trimaran.state.cluster_version import Step
 from trimaran.state.machine import Machine
 from trimaran.state.membership import ChangeKind, MemberChange, MemberInfo, Membership
-from trimaran.state.version import VERSIONS, Version
+from trimaran.state.version import FLOOR, VERSIONS, Version
 from trimaran_memory.state import MemoryState
 
 CLUSTER = 0xC
@@ -217,19 +219,53 @@ def test_a_forced_cluster_keeps_its_whole_log_and_removes_everybody_else(tmp_pat
         assert stores.log.load() == forced, "it is on disk"
         await stores.close()
         assert forced.entries[:4] == entries
-        added = [ConfChange.decode(entry.data).changes for entry in forced.entries[4:]]
+        added = [ConfChange.decode(entry.data).changes for entry in forced.entries[8:]]  # after the bans
         assert added == [
             ((ConfChangeKind.ADD_VOTER, 1),),
             ((ConfChangeKind.REMOVE, 3),),
             ((ConfChangeKind.REMOVE, 4),),
         ]
-        assert forced.hard_state == HardState(5, 3, 7)
+        assert forced.hard_state == HardState(5, 3, 11)
         again = alone(stores.log, forced._replace(entries=forced.entries[4:], start_index=4), _alone_machine(), 1)
-        assert len(again.entries) == 3, "a member alone already has nothing to do"
+        assert len(again.entries) == 7, "a member alone already has nothing to do"
 
     import trio
 
     trio.run(main)
+
+
+def _one_of_three(version: Version) -> Machine:
+    machine = Machine(MemoryState())
+    list(machine.load_slices())
+    machine.bootstrap(THREE, CLUSTER)
+    machine.version.step(Step(VERSIONS[0], version), machine.store.batch)
+    return machine
+
+
+@pytest.mark.parametrize("is_downgrading", [False, True])
+@pytest.mark.parametrize("version", VERSIONS, ids=str)
+def test_forced_member_tells_the_others_to_keep_their_data_at_any_version(version, is_downgrading) -> None:
+    machine = _one_of_three(version)
+    if is_downgrading:
+        machine.version.target = VERSIONS[0]
+    forced = alone(Mock(), LogContents(HardState(), 0, 0, []), machine, 1)
+    for entry in forced.entries[:-2]:  # all but the two removals
+        assert not machine.members.was_forced_out(2) or machine.version.current == FLOOR, "a ban precedes its version"
+        assert machine.apply(entry.index, entry.term, entry.data).error is None
+    assert machine.version.current == FLOOR
+    assert [machine.members.was_forced_out(each.id) for each in THREE] == [False, True, True]
+
+
+@pytest.mark.parametrize("is_committed", [False, True])
+def test_removal_that_only_forcing_commits_counts_as_forced(is_committed) -> None:
+    """Under a later leader, that member may have stayed, and acknowledged writes."""
+    machine = _one_of_three(FLOOR)
+    removal = Entry(1, 1, EntryKind.CONFIG, change(ConfChangeKind.REMOVE, MemberChange(ChangeKind.REMOVE, 0, THREE[1])))
+    forced = alone(Mock(), LogContents(HardState(1, 0, int(is_committed)), 0, 0, [removal]), machine, 1)
+    machine.applied_index = 1
+    for entry in forced.entries[1:-1]:  # the bans
+        machine.apply(entry.index, entry.term, entry.data)
+    assert machine.members.was_forced_out(2) == (not is_committed)
 
 
 def _alone_machine() -> Machine:
@@ -237,7 +273,7 @@ def _alone_machine() -> Machine:
     for _ in machine.load_slices():
         pass
     machine.bootstrap([THREE[0]], CLUSTER)
-    machine.applied_index = 7
+    machine.applied_index = 11
     return machine
 
 

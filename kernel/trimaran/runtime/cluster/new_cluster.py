@@ -32,11 +32,11 @@ from trimaran.runtime.cluster.engine import Resources
 from trimaran.runtime.cluster.join import Roster, ask_each_member
 from trimaran.runtime.links.greeting import Greeting, OutdatedError, Purpose, RemovedError
 from trimaran.state.auth import MEMBER
-from trimaran.state.cluster_version import decode_step
-from trimaran.state.entry import SINCE, Kind, decode_entry, decode_leader_only, encode_entry, kind_of
+from trimaran.state.cluster_version import Step, decode_step, encode_version
+from trimaran.state.entry import Kind, decode_entry, decode_leader_only, encode_entry, kind_of
 from trimaran.state.machine import Machine
 from trimaran.state.membership import ChangeKind, MemberChange, MemberInfo, decode_change, forced_out_name
-from trimaran.state.version import Version
+from trimaran.state.version import FLOOR, Version
 
 _FILE: Final = "forced"
 #: How long the other members have to respond, at least.
@@ -147,17 +147,27 @@ async def _is_reached(resources: Resources, own: MemberInfo, within_s: float) ->
     return nonce in senders
 
 
-def _entries(
-    own: MemberInfo | None, others: Sequence[MemberInfo], urls: Sequence[str], version: Version
+def _bans(member_ids: Sequence[int], version: Version) -> list[tuple[EntryKind, bytes]]:
+    """The entries that make these members keep their data when they learn of their removal."""
+    entries = []
+    if member_ids and version < FLOOR:
+        # Lower versions have no bans, so take the steps that a leader would take first (duties/version_keeper.py).
+        entries.append(_request(Kind.DOWNGRADE, encode_version(None)))  # a downgrade in progress blocks the step
+        entries.append(_request(Kind.CLUSTER_VERSION, Step(version, FLOOR).encode()))
+    for member_id in member_ids:
+        ban = pb.BanRequest(name=forced_out_name(member_id))
+        entries.append(_request(Kind.BAN, ban.SerializeToString()))
+    return entries
+
+
+def _changes(
+    own: MemberInfo | None, others: Sequence[MemberInfo], urls: Sequence[str]
 ) -> list[tuple[EntryKind, bytes]]:
     changes = [(ConfChangeKind.REMOVE, MemberChange(ChangeKind.REMOVE, 0, each)) for each in others]
     if own and own.is_learner:
         changes.insert(0, (ConfChangeKind.ADD_VOTER, MemberChange(ChangeKind.PROMOTE, 0, own)))
-    # The bans come first, so that no member learns of its removal without the reason.
-    bans = [pb.BanRequest(name=forced_out_name(each.id)) for each in others if version >= SINCE[Kind.BAN]]
     updates = [pb.MemberUpdateRequest(ID=own.id, peerURLs=urls)] if own and urls else []
     return [
-        *(_request(Kind.BAN, each.SerializeToString()) for each in bans),
         *((EntryKind.CONFIG, ConfChange(((kind, each.member.id),), each.encode()).encode()) for kind, each in changes),
         *(_request(Kind.MEMBER_UPDATE, each.SerializeToString()) for each in updates),
     ]
@@ -171,7 +181,12 @@ def alone(log: LogStore, contents: LogContents, machine: Machine, own: int, urls
     """Append the removals and any new peer URLs to the log, durably. Blocks. Returns the log's new contents."""
     kept = contents.entries
     others, own_info = _members_at(machine, kept, own)
-    entries = _entries(own_info, others, urls, _version_at(machine, kept))
+    # Forcing also commits any removal at the log's end, which a later leader may have overwritten on the others.
+    committed = [entry for entry in kept if entry.index <= contents.hard_state.commit]
+    committed_others, _ = _members_at(machine, committed, own)
+    forced_out = sorted({each.id for each in (*others, *committed_others)})
+    # The bans come first, so that no member learns of its removal without the reason.
+    entries = _bans(forced_out, _version_at(machine, kept)) + _changes(own_info, others, urls)
     last = contents.start_index + len(kept)
     term = kept[-1].term if kept else contents.start_term
     added = [Entry(term, last + at, kind, data) for at, (kind, data) in enumerate(entries, 1)]
