@@ -28,7 +28,7 @@ def _open(given: ServicesOptions) -> Sequence[ServiceMethod]:
     activity = given.activity
     if activity is None:
         raise ValueError("it needs the activity of a member")
-    slow_log = SlowLog(given.options, given.log, activity.now)
+    slow_log = SlowLog(given.options, given.log, activity.now, may_log_keys=activity.config.may_log_keys)
     activity.observe(slow_log.call_ended, slow_log.longer_than_s)
     activity.every(expiry.CHECK_S, partial(expiry.warn_of_expiry, activity, given.log))
     listings, descriptions = Listings(activity), Descriptions(activity)

@@ -45,7 +45,8 @@ class _Limit:
 
 
 class SlowLog:
-    def __init__(self, options: SlowLogOptions, log: Logger, now: Callable[[], float]) -> None:
+    def __init__(self, options: SlowLogOptions, log: Logger, now: Callable[[], float], *, may_log_keys: bool) -> None:
+        self._may_log_keys = may_log_keys
         self._work_s = options.work_s or _WORK_S
         self._duration_s = options.duration_s or _DURATION_S
         self.longer_than_s = min(self._work_s, self._duration_s)
@@ -59,10 +60,10 @@ class SlowLog:
         limit = self._limits.setdefault((call.rpc, 2 * call.work_s > call.duration_s), _Limit())
         if limit.take(self._now()):
             skipped, limit.skipped = limit.skipped, 0
-            self._log.warning("slow_request", **_fields(call, skipped))
+            self._log.warning("slow_request", **_fields(call, skipped, with_keys=self._may_log_keys))
 
 
-def _fields(call: FinishedCall, skipped: int) -> dict[str, object]:
+def _fields(call: FinishedCall, skipped: int, *, with_keys: bool) -> dict[str, object]:
     """Without those that are empty or zero."""
     waits = call.waits()
     parts = {
@@ -88,4 +89,6 @@ def _fields(call: FinishedCall, skipped: int) -> dict[str, object]:
         "plugin": waits.plugin,
         "skipped": skipped,
     }
+    if not with_keys:
+        del fields["key"], fields["range_end"]
     return {name: value for name, value in fields.items() if value}

@@ -27,7 +27,7 @@ def log() -> Log:
 
 @pytest.fixture
 def slowness(log: Log) -> Slowness:
-    return Slowness(log, heartbeat_s=0.1, election_s=1.0)
+    return Slowness(log, heartbeat_s=0.1, election_s=1.0, may_log_keys=True)
 
 
 def test_timely_operations_are_not_reported(log: Log, slowness: Slowness) -> None:

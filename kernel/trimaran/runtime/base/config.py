@@ -233,6 +233,11 @@ class NodeConfig(SharedSettings):
         return bool(self.listen_peer_urls) or self.initial_cluster_state != NEW
 
     @property
+    def may_log_keys(self) -> bool:
+        """Whether a log line may name a key. Any wrapper may be there to keep the keys off the disk."""
+        return not self.wrappers
+
+    @property
     def has_network(self) -> bool:
         """Whether it may have clients on other machines, directly or through present or former members."""
         return bool(self.listen_client_urls) or len(self.frontends) > 1 or self.clustered or self.force_new_cluster

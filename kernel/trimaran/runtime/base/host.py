@@ -27,7 +27,7 @@ class Slowness(Protocol):
 
 
 #: Takes the heartbeat interval and the election timeout.
-MakeSlowness = Callable[[Logger, float, float], Slowness]
+MakeSlowness = Callable[[Logger, float, float, bool], Slowness]
 
 
 class TrioHost:
@@ -36,7 +36,7 @@ class TrioHost:
     def __init__(self, config: NodeConfig, log: Logger, make_slowness: MakeSlowness) -> None:
         self.log = log
         self.signal = Signal()
-        self.slowness = make_slowness(log, config.heartbeat_interval_s, config.election_timeout_s)
+        self.slowness = make_slowness(log, config.heartbeat_interval_s, config.election_timeout_s, config.may_log_keys)
         self._role_change = trio.Event()
         # Each is called several times per turn, so they are not wrapped in methods.
         self.wake = self.signal.set

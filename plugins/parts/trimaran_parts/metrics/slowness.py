@@ -35,8 +35,9 @@ class Slowness:
         round_trips: seconds between the last acknowledged heartbeat and its response, by member. Only on the leader.
     """
 
-    def __init__(self, log: Logger, heartbeat_s: float, election_s: float) -> None:
+    def __init__(self, log: Logger, heartbeat_s: float, election_s: float, may_log_keys: bool) -> None:
         self._log = log
+        self._may_log_keys = may_log_keys
         self._write_max_s = election_s / 2
         self._trip_max_s = election_s / 2
         self._late_max_s = heartbeat_s
@@ -77,7 +78,8 @@ class Slowness:
                 advice += ", or give the process more CPU time"
             elif longest == LOG_WRITE:
                 advice = _DISK_ADVICE
-            self._warn("slow_turn", late_s, self._late_max_s, **_described(longest, longest_s), next_step=advice)
+            work = _described(longest, longest_s, with_keys=self._may_log_keys)
+            self._warn("slow_turn", late_s, self._late_max_s, **work, next_step=advice)
         return too_late
 
     def forget(self, peer: int) -> None:
@@ -107,14 +109,11 @@ class Slowness:
         self._warnings[kind] = _Warnings(self._now)
 
 
-def _described(work: object, seconds: float) -> dict[str, object]:
+def _described(work: object, seconds: float, *, with_keys: bool) -> dict[str, object]:
     if not isinstance(work, ServedCall):
         return {} if work is None else {"ran": work, "ran_seconds": round(seconds, 3)}
     call = work.new_report(work.request, 0)
-    shown = {
-        "address": call.address,
-        "user": log_text(call.user),
-        "key": log_text(call.key),
-        "range_end": log_text(call.range_end),
-    }
+    shown = {"address": call.address, "user": log_text(call.user)}
+    if with_keys:
+        shown |= {"key": log_text(call.key), "range_end": log_text(call.range_end)}
     return {"ran": call.rpc, "ran_seconds": round(seconds, 3)} | {name: text for name, text in shown.items() if text}

@@ -27,7 +27,7 @@ class Timed(PlainMember):
         self.member.activity.stopwatch = self.member.host.stopwatch = lambda: self.seconds
         port = type("Port", (), {"run": lambda _, _name, job, _timeout, done: self.jobs.append(lambda: done(job()))})()
         serve(self, plugins=PolicyPlugins(port, list(links), bool(links), list(checks), observers))
-        slow_log = SlowLog(SlowLogOptions(), self.log, self.member.host.now)
+        slow_log = SlowLog(SlowLogOptions(), self.log, self.member.host.now, may_log_keys=True)
         self.activity.observe(slow_log.call_ended, slow_log.longer_than_s)
 
     def spend(self, seconds, result=None):
@@ -99,7 +99,12 @@ def test_list_of_several_turns_counts_only_its_own_slices_as_work():
     wanted = {"key": "e/", "range_end": "e0", "keys": 20_000, "work_seconds": 0.15, "other_seconds": 0.05}
     assert plain.line.items() >= wanted.items()
 
-    Slowness(plain.log, 0.1, 1.0).ticked(0.15, 0.0, *plain.member.activity.take_longest())
+    longest = plain.member.activity.take_longest()
+    Slowness(without_keys := Warnings(), 0.1, 1.0, may_log_keys=False).ticked(0.15, 0.0, *longest)
+    (turn,) = without_keys.named("slow_turn", ran=RANGE)
+    assert not turn.keys() & {"key", "range_end"}
+
+    Slowness(plain.log, 0.1, 1.0, may_log_keys=True).ticked(0.15, 0.0, *longest)
     (turn,) = plain.log.named("slow_turn", ran=RANGE, key="e/", address="test", ran_seconds=0.15)
     assert "CPU" not in turn["next_step"]
     assert plain.member.activity.take_longest() == (None, 0.0)
