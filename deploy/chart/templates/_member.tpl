@@ -41,6 +41,16 @@ spec:
         - weight: 100
           podAffinityTerm: {{ toJson $apart }}
       {{- end }}
+  {{- $backupUrl := (.Values.backup.continuous).url | default "" }}
+  {{- if hasPrefix "/" $backupUrl }}
+  {{- /* A member does not create its backup's folder, because the disk may not be mounted. In a pod, it always is. */}}
+  initContainers:
+    - name: backup-folder
+      {{- include "trimaran.container" . | nindent 6 }}
+      command: [mkdir, -p, {{ quote $backupUrl }}]
+      resources: {{ toJson .Values.resources }}
+      volumeMounts: {{ toJson .Values.extraVolumeMounts }}
+  {{- end }}
   containers:
     - name: trimaran
       {{- include "trimaran.container" . | nindent 6 }}

@@ -323,3 +323,14 @@ def test_monitoring_resources_hold_the_bundled_files_and_select_the_release():
 def test_the_default_image_tag_is_the_version_of_the_package():
     version = tomllib.loads((REPOSITORY / "pyproject.toml").read_text())["project"]["version"]
     assert yaml.safe_load(Path(CHART, "Chart.yaml").read_text())["appVersion"] == version
+
+
+def test_pod_creates_the_folder_of_a_local_backup():
+    def pod(url):
+        values = CUSTOMIZED | {"backup": {"continuous": {"url": url}}, "tls": {}}
+        return pod_template(only(render(values), "StatefulSet"))["spec"]
+
+    (creating,) = pod("/var/log/trimaran/prod")["initContainers"]
+    assert creating["command"] == ["mkdir", "-p", "/var/log/trimaran/prod"]
+    assert creating["volumeMounts"] == CUSTOMIZED["extraVolumeMounts"]
+    assert "initContainers" not in pod("s3://backups/archive/")
