@@ -70,6 +70,7 @@ INSIDERS = {
     "trimaran_snapshot.etcd_dump": _FORMATS,
     "trimaran_tools.catch_up": _FORMATS,
     "trimaran_tools.check": _FORMATS,
+    "trimaran_tools.aging": _FORMATS,
     "trimaran_tools.closed_store": _FORMATS,
     "trimaran_tools.fill_log": _FORMATS,
     "trimaran_tools.restore": _FORMATS,

@@ -83,6 +83,11 @@ class WrapperPlugin:
     api_version: int = WRAPPER_API_VERSION
     encrypts: bool | None = None
 
+    @property
+    def may_encrypt(self) -> bool:
+        """Whether it encrypts, or changes the format and does not say."""
+        return self.changes_format if self.encrypts is None else self.encrypts
+
 
 class ForwardingLog:
     """A LogStore that forwards every call to `inner`."""

@@ -95,13 +95,24 @@ def without_generations(pairs: Iterable[tuple[bytes, bytes]]) -> list[tuple[byte
     return [(key, restored_value(value, stored_deadline(value))) for key, value in pairs]
 
 
-def checkpointed_at(key: bytes, value: bytes, unix_ms: int) -> bytes:
-    """A value of the bucket, with the time that a key with a TTL has left then. That is at least 1 s, since 0 means all."""
-    if not (is_ttl_lease(_signed(_KEY.unpack(key)[0])) and (deadline := stored_deadline(value))):
-        return value
+def ttl_left_s(key: bytes, value: bytes, unix_ms: int) -> int | None:
+    """The time that a key with a TTL has left then, rounded up. None for any other pair of the bucket."""
+    if not (is_ttl_lease(stored_id(key)) and (deadline := stored_deadline(value))):
+        return None
     ttl, remaining = _VALUE.unpack_from(value)
-    left_s = min(-((unix_ms - decode_deadline(deadline).unix_ms) // 1000), remaining or ttl)
-    return _VALUE.pack(ttl, max(left_s, 1)) + value[_VALUE.size :]
+    return min(-((unix_ms - decode_deadline(deadline).unix_ms) // 1000), remaining or ttl)
+
+
+def checkpointed(value: bytes, remaining_s: int) -> bytes:
+    """A value of the bucket with this remaining TTL."""
+    assert remaining_s > 0, "0 would mean the whole TTL"
+    ttl, _ = _VALUE.unpack_from(value)
+    return _VALUE.pack(ttl, remaining_s) + value[_VALUE.size :]
+
+
+def stored_id(key: bytes) -> int:
+    """The lease's ID, from its key in the bucket."""
+    return _signed(_KEY.unpack(key)[0])
 
 
 def stored_deadline(value: bytes) -> bytes:
@@ -239,7 +250,7 @@ class Lessor:
             self._detach(key, earlier)
         if lease:
             found = self._leases.get(lease)
-            assert found is not None, f"key {key!r} names lease {lease:x}, which does not exist"
+            assert found is not None, f"a key names lease {lease:x}, which does not exist"
             if found.keys is None:
                 found.keys = set()
             found.keys.add(key)
@@ -263,7 +274,7 @@ class Lessor:
         del self._lease_of[key]
         found = self._leases[lease]
         keys, found.sorted = found.keys, None
-        assert keys is not None, f"lease {lease:x} has no keys, but {key!r} names it"
+        assert keys is not None, f"lease {lease:x} has no keys, but a key names it"
         keys.remove(key)
 
 

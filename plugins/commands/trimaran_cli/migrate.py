@@ -64,6 +64,7 @@ _POLL_S = 0.1
 )
 @click.option("--quiet", type=Duration(), default=None, help="Wait until there have been no writes for this long.")
 @click.option("--name", default=DEFAULT_NAME, help="Name of the member.")
+@flag("--plaintext", help="Migrate an encrypted source even if no wrapper encrypts the new data.")
 @new_member_flags
 def migrate(settings: Settings, words: tuple[str, ...], **flags: Any) -> None:
     """Move a running etcd cluster into a new data directory. Writes stop only for the final step.
@@ -149,7 +150,12 @@ class MigrateCommand:
         async with self._connection as source, trio.open_nursery() as nursery:
             nursery.start_soon(_report_stages, self._progress)
             moved = await migrate(
-                source, stop_writes=self._stop(), progress=self._progress, data_dir=data_dir, **settings
+                source,
+                stop_writes=self._stop(),
+                progress=self._progress,
+                plaintext=flags["plaintext"],
+                data_dir=data_dir,
+                **settings,
             )
             nursery.cancel_scope.cancel()
         return moved

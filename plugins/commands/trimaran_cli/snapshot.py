@@ -30,6 +30,7 @@ from trimaran_settings.build import by_scheme
 from trimaran_support.s3_url import S3Url
 from trimaran_tools.new_directory import check_target, mark_incomplete
 from trimaran_tools.ownership import keeping_owner
+from trimaran_tools.plaintext import require_encrypted
 from trimaran_tools.restore import run_restore
 from trimaran_tools.snapshot_file import RestoreError, keyring_of, snapshot_status, snapshot_version
 
@@ -97,6 +98,7 @@ def status(file: Path | S3Url, write_out: str, encryption_key_file: Path | None)
 )
 @new_member_flags
 @key_file_flag
+@click.option("--plaintext", is_flag=True, help="Restore an encrypted FILE even if no wrapper encrypts the new data.")
 @click.option("--skip-hash-check", is_flag=True, help="Accept a FILE without the SHA-256 checksum at its end.")
 @click.option(
     "--bump-revision",
@@ -119,6 +121,7 @@ def restore(
     to: str | None,
     to_rev: int | None,
     to_index: int | None,
+    plaintext: bool,
     skip_hash_check: bool,
     bump_revision: int,
     mark_compacted: bool,
@@ -148,6 +151,11 @@ def restore(
         raise click.UsageError("--mark-compacted requires a positive --bump-revision, for example 1000000000")
     require_destination(click.get_current_context())
     try:
+        # This comes before the target is marked or reserved. --if-needed runs unattended, also for a plain store whose
+        # backup has a key, so it does not ask.
+        if flags["encryption_key_file"] and not (plaintext or if_needed):
+            advice = "pass --wrappers encrypted --plugin-option wrapper.encrypted.key_file=FILE, or --plaintext"
+            require_encrypted(NodeConfig(wrappers=flags["wrappers"]), Plugins(), file, advice)
         with target_directory(flags, reserves=True) as made:
             warn_of_unused_member_settings(click.get_current_context(), into_log=made is not None)
             config = NodeConfig(
@@ -185,8 +193,6 @@ def restore(
         raise click.UsageError(str(error)) from error
     except (RestoreError, ArchiveError, StorageError, PluginError, SharedLogError, AwayError) as error:
         raise click.ClickException(str(error)) from error
-    if keys is not None and not config.wrappers:
-        click.echo("Warning: the snapshot is encrypted, but the restored data is not: see --wrappers", err=True)
     if made is not None:
         click.echo(f"restored into {flags['order']}: revision {restored.revision}, {restored.records} records")
         return

@@ -9,6 +9,7 @@ import os
 import sys
 from collections.abc import Awaitable, Callable
 from pathlib import Path
+from typing import NamedTuple
 
 import click
 import trio
@@ -16,12 +17,13 @@ import trio
 from trimaran.hooks.storage import StorageError
 from trimaran_cli.ctl.exits import Failed, bad_args
 from trimaran_cli.ctl.flags import Settings, command
-from trimaran_cli.ctl.member_keys import is_encrypted
+from trimaran_cli.ctl.grammar import flag
 from trimaran_cli.ctl.progress import counting
 from trimaran_cli.ctl.session import for_long_calls, run
 from trimaran_cli.interrupts import unwinding_on_signals
 from trimaran_cli.values import UserPath
 from trimaran_client.recipes.snapshot import (
+    PlaintextRefused,
     SavedSnapshot,
     SnapshotIncomplete,
     SnapshotProgress,
@@ -47,19 +49,29 @@ key_file_flag = click.option(
 )
 
 
+class _Encoding(NamedTuple):
+    """How the snapshot is written. `plaintext`: the user accepts clear text even from an encrypted member."""
+
+    encoder: StreamEncoder | None
+    plaintext: bool
+
+
 @command("save", words="FILE")
 @key_file_flag
+@flag("--plaintext", help="Save the snapshot in clear text, even if the member is encrypted.")
 @click.option(
     "--keep",
     type=click.IntRange(min=1),
     metavar="N",
     help="After saving to s3://BUCKET/PREFIX/, delete all but the newest N backups there.",
 )
-def save(settings: Settings, words: tuple[str, ...], encryption_key_file: Path | None, keep: int | None) -> None:
+def save(
+    settings: Settings, words: tuple[str, ...], encryption_key_file: Path | None, plaintext: bool, keep: int | None
+) -> None:
     """Save the state of a running trimaran or etcd member to FILE.
 
     FILE ends with the SHA-256 checksum of the state. It replaces an older FILE only when it is complete, verified and
-    on disk.
+    on disk. An encrypted member needs --encryption-key-file or --plaintext.
 
     FILE may be s3://BUCKET/KEY, or s3://BUCKET/PREFIX/ for a timestamped name. The endpoint and the credentials come
     from the standard AWS_* variables.
@@ -68,6 +80,8 @@ def save(settings: Settings, words: tuple[str, ...], encryption_key_file: Path |
     """
     if len(words) != 1:
         bad_args("snapshot save expects one argument")
+    if plaintext and encryption_key_file:
+        bad_args("--plaintext and --encryption-key-file cannot be combined")
     if len(settings.endpoints) != 1:
         bad_args(f"--endpoints {','.join(settings.endpoints)}: a snapshot comes from one member, so pass one endpoint")
     try:
@@ -82,14 +96,18 @@ def save(settings: Settings, words: tuple[str, ...], encryption_key_file: Path |
         bad_args("--keep requires a URL that ends in a slash: s3://BUCKET/PREFIX/")
     try:
         encoder = None if encryption_key_file is None else StreamEncoder(Keyring(encryption_key_file).active())
+        encoding = _Encoding(encoder, plaintext)
         with unwinding_on_signals():
             if url is not None:
-                _save_to_s3(settings, url, encoder, keep)
+                _save_to_s3(settings, url, encoding, keep)
             elif words[0] == "-":
-                _save_to_stdout(settings, encoder)
+                _save_to_stdout(settings, encoding)
             else:
-                saved = _save_to_file(settings, Path(expand_home(words[0])), encoder)
+                saved = _save_to_file(settings, Path(expand_home(words[0])), encoding)
                 _report(saved.path, saved)
+    except PlaintextRefused as error:
+        step = "pass --encryption-key-file FILE to encrypt the snapshot, or --plaintext to save it in clear text"
+        raise Failed(f"no snapshot was saved: {error.reason}", next_step=step) from error
     except (StorageError, SnapshotIncomplete, OSError) as error:
         raise Failed(f"{'the snapshot' if words[0] == '-' else words[0]} was not saved: {error}") from error
     except S3Error as error:
@@ -100,16 +118,16 @@ def _report(location: object, saved: SavedSnapshot, *, err: bool = False) -> Non
     click.echo(f"saved {location}: {saved.bytes_total} bytes, SHA-256 {saved.sha256}", err=err)
 
 
-def _save_to_file(settings: Settings, file: Path, encoder: StreamEncoder | None) -> SavedSnapshot:
+def _save_to_file(settings: Settings, file: Path, encoding: _Encoding) -> SavedSnapshot:
     # The final rename would replace a device, a named pipe or the link /dev/stdout.
     if file.parent == Path("/dev") or (file.exists() and not file.is_file()):
         raise Failed(f"{file} is not a regular file", next_step="name a file, or pass - for standard output")
     return _save(
-        settings, encoder, lambda client, progress: save_snapshot(client, file, progress=progress, encoder=encoder)
+        settings, lambda client, progress: save_snapshot(client, file, progress=progress, **encoding._asdict())
     )
 
 
-def _save_to_stdout(settings: Settings, encoder: StreamEncoder | None) -> None:
+def _save_to_stdout(settings: Settings, encoding: _Encoding) -> None:
     if sys.stdout.isatty():
         bad_args("a snapshot is binary data, but standard output is a terminal: redirect it, or name a file")
 
@@ -117,7 +135,7 @@ def _save_to_stdout(settings: Settings, encoder: StreamEncoder | None) -> None:
         # Abandoned, so that a signal ends the command even if nothing reads the pipe.
         await trio.to_thread.run_sync(_write_all, sys.stdout.fileno(), data, abandon_on_cancel=True)
 
-    saved = _save(settings, encoder, lambda client, progress: stream_snapshot(client, write, progress, encoder))
+    saved = _save(settings, lambda client, progress: stream_snapshot(client, write, progress, **encoding._asdict()))
     _report("to standard output", saved, err=True)
 
 
@@ -127,10 +145,10 @@ def _write_all(descriptor: int, data: bytes) -> None:
         rest = rest[os.write(descriptor, rest) :]
 
 
-def _save_to_s3(settings: Settings, url: S3Url, encoder: StreamEncoder | None, keep: int | None) -> None:
+def _save_to_s3(settings: Settings, url: S3Url, encoding: _Encoding, keep: int | None) -> None:
     store = S3Store(counting)
     with temporary_folder() as folder:
-        saved = _save_to_file(settings, Path(folder, "snapshot.db"), encoder)
+        saved = _save_to_file(settings, Path(folder, "snapshot.db"), encoding)
         backup = store.save(saved.path, url)
     _report(backup, saved)
     if keep is not None:
@@ -155,16 +173,8 @@ def _warn_of_future_backups(store: S3Store, prefix: S3Url) -> None:
 _Transfer = Callable[[RemoteClient, SnapshotProgress], Awaitable[SavedSnapshot]]
 
 
-def _save(settings: Settings, encoder: StreamEncoder | None, transfer: _Transfer) -> SavedSnapshot:
-    async def work(client: RemoteClient) -> SavedSnapshot:
-        saved = await _with_progress(transfer, client)
-        if encoder is None and await is_encrypted(client):
-            click.echo(
-                "Warning: the member is encrypted, but this snapshot is not: pass --encryption-key-file", err=True
-            )
-        return saved
-
-    return run(for_long_calls(settings), work)
+def _save(settings: Settings, transfer: _Transfer) -> SavedSnapshot:
+    return run(for_long_calls(settings), lambda client: _with_progress(transfer, client))
 
 
 async def _with_progress(transfer: _Transfer, client: RemoteClient) -> SavedSnapshot:

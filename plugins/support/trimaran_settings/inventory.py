@@ -55,7 +55,7 @@ def _in_use(config: NodeConfig, plugins: Plugins, kind: str) -> Iterator[Any]:
 def encrypting_wrappers(config: NodeConfig, plugins: Plugins) -> list[WrapperPlugin]:
     """The selected wrappers that encrypt, or that change the format and do not say. Raises PluginError."""
     wrappers = map(plugins.wrapper, config.wrappers)
-    return [each for each in wrappers if (each.changes_format if each.encrypts is None else each.encrypts)]
+    return [each for each in wrappers if each.may_encrypt]
 
 
 def has_plain_backup(config: NodeConfig) -> bool:

@@ -24,12 +24,13 @@ class KeyReport(NamedTuple):
     """Keys are named by their IDs.
 
     Attributes:
-        active: empty if the member is not encrypted.
+        active: empty if the member lacks the wrapper `encrypted`.
         in_file: the keys that a restart would find, in the order in which they were added.
         needed: the keys that a restart needs.
         file_problem: why the member ignores its key file.
         snapshot_index: of the newest snapshot of a shared log that the member knows, which `snapshot_key` encrypts.
         job: the last re-encryption since the member started: empty, RUNNING, DONE, or the error.
+        encrypts: whether any wrapper encrypts the member's data. A third party's does so without an `active` key.
     """
 
     active: str = ""
@@ -39,6 +40,7 @@ class KeyReport(NamedTuple):
     snapshot_index: int = 0
     snapshot_key: str = ""
     job: str = ""
+    encrypts: bool = False
 
     @property
     def missing(self) -> list[str]:

@@ -115,22 +115,6 @@ def snapshot_source(source: Path, keys: Decrypter | None, *, skip_hash_check: bo
     return StateSource(str(source), opened, check)
 
 
-def aged(source: StateSource, unix_ms: int) -> StateSource:
-    """Deduct the time up to `unix_ms` from the keys' TTLs. A lone member does that when it starts, but a cluster does not."""
-
-    def read_aged(read: ReadState) -> tuple[Pairs, Iterator[Revision]]:
-        pairs, revisions = read()
-        changed = [(key, leases.checkpointed_at(key, value, unix_ms)) for key, value in pairs.get(leases.BUCKET, ())]
-        return {**pairs, leases.BUCKET: changed} if changed else pairs, revisions
-
-    @contextmanager
-    def opened(scratch: Path) -> Iterator[ReadState]:
-        with source.open(scratch) as read:
-            yield partial(read_aged, read)
-
-    return StateSource(source.name, opened, source.check)
-
-
 async def restore_state(
     source: StateSource,
     config: NodeConfig,

@@ -279,7 +279,7 @@ class KernelContract:
 
         async def fill(node: EmbeddedNode) -> None:
             await _fill(node)
-            await save_snapshot(node, snapshot)
+            await save_snapshot(node, snapshot, plaintext=True)
             seen["restored"] = await _everything(node)
             await node.put("later", b"v")
             seen["old"] = await _everything(node)

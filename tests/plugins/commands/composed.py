@@ -93,6 +93,7 @@ def startable(folders):
 @pytest.fixture
 def prod(tmp_path):
     hosts = ["--hosts", "127.0.0.1,127.0.0.1", "--port", free_ports(4)]
+    (tmp_path / "backup").mkdir(exist_ok=True)
     cli("cluster", "init", tmp_path / "prod", *hosts, "--backup-url", tmp_path / "backup")
     return tmp_path / "prod"
 

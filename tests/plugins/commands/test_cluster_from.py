@@ -7,6 +7,7 @@ import shutil
 import subprocess
 import sys
 import time
+from contextlib import closing
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -15,7 +16,11 @@ import pytest
 from tests.plugins.commands.composed import as_root, cli, files, read_until, shell, started
 from tests.servers import free_ports
 from trimaran import ConfigError, open_node_blocking, open_store_blocking
+from trimaran.hooks.loader import Plugins
+from trimaran.recipes import save_snapshot_blocking
+from trimaran.runtime.storage.stores import open_directory
 from trimaran_cli.deployment import seeding
+from trimaran_cli.deployment.existing import MemberFolder
 from trimaran_settings.keywords import resolve
 
 ENCRYPTED = {"wrappers": "encrypted", "plugin_options": {"wrapper.encrypted": {"key_file": "data.key"}}}
@@ -75,18 +80,27 @@ def test_no_member_can_start_before_all_have_the_data(monkeypatch):
     init("old/data")
 
 
-@pytest.mark.long
-def test_open_store_and_its_snapshot_are_copied():
-    with open_store_blocking("data", open_timeout_s=200, **ENCRYPTED) as store:
-        store.put("k", b"v")
-        assert "Copied revision 2 " in init("data")
-        cli("snapshot", "save", "saved.db", "--endpoints", "./data", "--dial-timeout", "60s")
-    shutil.rmtree("prod")
-    assert "Copied revision 2 " in init("saved.db", "--hosts", "localhost")
+def refusal(source, *flags):
+    before = files(Path.cwd())
+    output = init(source, *flags, code=1)
+    assert files(Path.cwd()) == before
+    assert not Path("prod").exists()
+    return output
+
+
+def test_open_store_is_refused_and_its_snapshot_is_copied():
+    with open_node_blocking(data_dir="data") as node:
+        node.put("k", b"v")
+        output = init("data", code=1)
+        assert "data is open" in output
+        assert "snapshot save snapshot.db`, and pass --from snapshot.db" in output
+        assert not Path("prod").exists()
+        save_snapshot_blocking(node, "snapshot.db")
+        assert "Copied revision 2 " in init("snapshot.db")
 
 
 def printed_flags(output):
-    return [word for flags in re.findall("again with (--.*)", output) for word in shlex.split(flags)]
+    return [word for flags in re.findall("(?:again with|: pass) (--.*)", output) for word in shlex.split(flags)]
 
 
 def test_store_without_protections_reports_only_the_backup():
@@ -97,22 +111,24 @@ def test_store_without_protections_reports_only_the_backup():
 
 
 @pytest.mark.long
-def test_directory_that_is_behind_its_backup_gets_a_warning():
+def test_directory_that_is_behind_its_backup_is_refused():
     for name in ("old", "new"):
         with open_store_blocking(name, open_timeout_s=200, backup_url="far", backup_restore=True) as store:
             store.increment("runs")
-    assert "is behind its backup" in init("old")
+    assert "is behind its backup" in refusal("old")
+    init("new")
     shutil.rmtree("prod")
-    assert "Warning" not in init("new")
+    shutil.rmtree("far")
+    assert "cannot be compared with its backup" in refusal("new")
+    cli("forget", "new", "backup_url")
+    init("new")
 
 
-def test_printed_flags_carry_the_protections_over():
+def test_missing_protections_are_refused_and_the_printed_flags_carry_them_over():
     limits = {"admission.limits": LIMITS}
     closed_store(backup_url="far", backup_key_file="data.key", audit_log="a", admission="limits", plugin_options=limits)
-    output = init("old/data")
-    assert output.count("Not carried over") == 4
-    assert "a new URL for the backup in --backup-url" in output
-    shutil.rmtree("prod")
+    output = refusal("old/data")
+    assert output.count(": pass --") == 3
     flags = [each.replace("FILE", "data.key") for each in printed_flags(output)]
     output = init("old/data", "--backup-url", "far/cluster", *flags)
     assert f"The backup now goes to {Path('far/cluster').absolute()}.\n" in output
@@ -122,20 +138,80 @@ def test_printed_flags_carry_the_protections_over():
     assert options["admission.limits"] == LIMITS | {"max_leases": "3"}
 
 
-def test_omitted_encryption_function_retention_and_policy_are_reported():
+def test_printed_command_drops_the_refused_protections():
+    closed_store(backup_url="far", admission=[lambda request: None])
+    output = refusal("old/data", "--no-backup")
+    assert "file in --admission" in output
+    assert "the backup: pass a new URL" in output
+    cli(*shlex.split(re.search("first run: trimaran (.*)", output)[1]))
+    init("old/data", "--no-backup")
+
+
+def test_check_needs_its_options():
+    closed_store(admission="limits", plugin_options={"admission.limits": LIMITS})
+    assert "the options of admission=limits" in refusal("old/data", "--admission", "limits")
+    output = init("old/data", "--admission", "limits", "--plugin-option", "admission.limits.max_leases=4")
+    assert re.search("Not carried over: the options of admission=limits.*limits.prefixes=", output)
+
+
+def test_encrypted_store_becomes_a_plain_cluster_only_on_request():
+    closed_store(**ENCRYPTED)
+    assert "--plaintext" in refusal("old/data", "--wrappers", "")
+    init("old/data", "--plaintext")
+    assert "encrypted" not in Path("prod/m1/data/format").read_text()
+
+
+def test_settings_without_a_flag_are_listed():
     Path("policy.toml").write_text('[roles.all]\nembedded = true\nallow = [{ prefix = "", access = "readwrite" }]')
-    access = {"authorization": "policy", "policy_file": "policy.toml", "admission": [lambda request: None]}
-    closed_store(auto_compaction_retention="720h", quota_backend_bytes=8 << 30, **access, **ENCRYPTED)
-    output = init("old/data", "--wrappers", "")
-    for remedy in ("--wrappers encrypted", "file in --admission", "auto-compaction-retention", "quota-", "policy.toml"):
+    access = {"authorization": "policy", "policy_file": "policy.toml"}
+    closed_store(auto_compaction_retention="720h", quota_backend_bytes=8 << 30, max_txn_ops=9, storage="lmdb", **access)
+    output = init("old/data")
+    for remedy in ("--storage lmdb", "max_txn_ops", "auto-compaction-retention", "quota-", "policy.toml"):
         assert remedy in output
+
+
+TASK = """
+import trio
+from trimaran.hooks import hookimpl
+from trimaran.hooks.tasks import RunsOn, TaskPlugin
+
+async def wait(client):
+    await trio.sleep_forever()
+
+@hookimpl
+def trimaran_tasks():
+    return TaskPlugin("reconciler", "waits", lambda options: wait, RunsOn.ONE_MEMBER)
+"""
+
+
+@pytest.mark.long
+def test_tasks_are_listed():
+    Path("reconciler.py").write_text(TASK)
+    open_store_blocking("data", open_timeout_s=200, tasks=["reconciler.py"]).close()
+    assert "Not carried over: the tasks (reconciler)" in init("data")
+
+
+def test_expired_keys_are_deleted(monkeypatch):
+    with open_node_blocking(data_dir="data") as node:
+        node.put("ended", b"older")
+        node.put("ended", b"", ttl_s=5000)
+        node.put("kept", b"", ttl_s=9000)
+        node.put("rewritten", b"", ttl_s=5000)
+        revision = node.put("rewritten", b"").revision
+    monkeypatch.setattr(seeding, "time", SimpleNamespace(time=lambda: time.time() + 8000))
+    assert f"Copied revision {revision + 1} " in init("data")
+    cli("check", "prod/m2/data")
+    with closing(open_directory(MemberFolder(Path("prod/m2")).config, Plugins())) as opened:
+        records = opened.state.revisions((revision + 1, 0), 10)
+    assert [(each.key, each.tombstone) for each in records] == [(b"ended", True)]
 
 
 @pytest.mark.long
 def test_moved_store_keeps_its_backup_and_denied_commands_name_the_profile(tmp_path):
     with open_store_blocking("data", open_timeout_s=200, backup_url="far", audit_log="audit") as store:
         store.put("k", b"v")
-    flags = printed_flags(init("data"))
+    flags = printed_flags(init("data", code=1))
+    flags += printed_flags(init("data", *flags))
     assert str(tmp_path / "far/cluster") in flags
     shutil.rmtree("prod")
     init("data", *flags)

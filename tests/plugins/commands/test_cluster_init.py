@@ -18,7 +18,9 @@ def cluster(*words):
 
 
 def init(folder, *flags):
-    return cluster("init", folder, "--hosts", "DB1.example.,[2001:db8::1], 192.0.2.1", *flags)
+    return cluster(
+        "init", folder, "--hosts", "DB1.example.,[2001:db8::1], 192.0.2.1", "--backup-url", "/mnt/shared/prod", *flags
+    )
 
 
 def files(folder):

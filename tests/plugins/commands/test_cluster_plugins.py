@@ -27,7 +27,17 @@ def _in_folder(tmp_path, monkeypatch):
 
 
 def init(*flags, code=0):
-    return cli("cluster", "init", "prod", "--hosts", "a.example,b.example", *flags, code=code)
+    return cli(
+        "cluster",
+        "init",
+        "prod",
+        "--hosts",
+        "a.example,b.example",
+        "--backup-url",
+        "/mnt/shared/prod",
+        *flags,
+        code=code,
+    )
 
 
 def written():
@@ -125,7 +135,7 @@ def test_source_gets_its_own_options(place):
     options = {"storage.remote": {"password": "right", "place": place}}
     with open_node_blocking(data_dir="data", storage=write("remote.py", REMOTE), plugin_options=options) as node:
         node.put("k", b"v")
-    assert "run this while the store is open" in init("--from", "data", code=1)
+    assert "use a snapshot" in init("--from", "data", code=1)
     flags = ["--from", "data", "--storage", "remote.py", "--plugin-option", "storage.remote.password=right"]
     if place:
         flags += ["--plugin-option", "storage.remote.place=server-{name}"]

@@ -66,7 +66,10 @@ def test_data_survives_a_killed_runner_a_move_and_a_restore(tmp_path):
 
 def test_hosts_enforce_access_without_any_setup_and_accept_renewed_certificates(tmp_path):
     port, folder = free_ports(6), tmp_path / "prod"
-    shell(tmp_path, f"trimaran cluster init prod --port {port} --hosts localhost,localhost,localhost")
+    shell(
+        tmp_path,
+        f"mkdir b; trimaran cluster init prod --port {port} --hosts localhost,localhost,localhost --backup-url b",
+    )
     old = {path: path.read_bytes() for path in folder.rglob("*.crt") if path.stem in ("root", "server", "peer")}
     shell(folder, "trimaran cluster add-user . app; trimaran cluster renew .")
     assert [path.read_bytes() != data for path, data in old.items()] == [True] * 7

@@ -192,7 +192,15 @@ def test_third_party_transport_is_tried(tmp_path, monkeypatch, takes_ports):
     monkeypatch.syspath_prepend(tmp_path)
     monkeypatch.setattr(Plugins, "transport", lambda *_: TransportPlugin("other", "", open_transport))
     output = cli(
-        "cluster", "init", tmp_path / "prod", "--hosts", "db1", "--transport", "other", code=int(not takes_ports)
+        "cluster",
+        "init",
+        tmp_path / "prod",
+        "--no-backup",
+        "--hosts",
+        "db1",
+        "--transport",
+        "other",
+        code=int(not takes_ports),
     )
     assert ("authenticates the members" if takes_ports else "not a path") in output
     assert (tmp_path / "prod").exists() == takes_ports
@@ -274,7 +282,9 @@ def test_file_of_an_earlier_release_creates_no_data_in_another_folder(prod, monk
     ],
 )
 def test_invalid_composition_writes_nothing(tmp_path, flags):
-    assert "cannot create" in cli("cluster", "init", tmp_path / "prod", "--hosts", "127.0.0.1", *flags.split(), code=1)
+    assert "cannot create" in cli(
+        "cluster", "init", tmp_path / "prod", "--no-backup", "--hosts", "127.0.0.1", *flags.split(), code=1
+    )
     assert not list(tmp_path.iterdir())
 
 
@@ -294,7 +304,7 @@ def test_certificate_in_use_is_renewed_or_reported(prod):
     assert "Warning" not in cli("cluster", "renew", prod)
     moved, file = (prod / "hosts/m1/server.crt").rename(prod / "hosts/m1/server.pem"), prod / "hosts/m1/member.toml"
     file.write_text(file.read_text().replace("server.crt", moved.name))
-    cli("cluster", "init", prod.parent / "other", "--hosts", "127.0.0.1")
+    cli("cluster", "init", prod.parent / "other", "--no-backup", "--hosts", "127.0.0.1")
     shutil.copy(prod.parent / "other/hosts/m1/server.crt", prod / "hosts/m2")
     old = serial_number(moved)
     assert re.findall(r"(\S+) was not renewed", cli("cluster", "renew", prod)) == ["hosts/m2/server.crt"]
@@ -302,7 +312,7 @@ def test_certificate_in_use_is_renewed_or_reported(prod):
 
 
 def test_removal_keeps_the_revocation_list_of_another_ca(prod):
-    cli("cluster", "init", prod.parent / "other", "--hosts", "127.0.0.1")
+    cli("cluster", "init", prod.parent / "other", "--no-backup", "--hosts", "127.0.0.1")
     shutil.copytree(prod.parent / "other/ca", prod / "ca", dirs_exist_ok=True)
     earlier = (path := prod / "hosts/m2/ca.crl").read_text()
     for name in ("ada", "bob"):
@@ -332,7 +342,7 @@ def test_copy_of_a_folder_is_neither_run_nor_restored(prod):
 
 
 def test_ca_that_the_members_do_not_trust_is_reported(prod):
-    cli("cluster", "init", prod.parent / "other", "--hosts", "127.0.0.1")
+    cli("cluster", "init", prod.parent / "other", "--no-backup", "--hosts", "127.0.0.1")
     shutil.copytree(prod.parent / "other/ca", prod / "ca", dirs_exist_ok=True)
     with (prod / "hosts/m1/ca.crt").open("a") as bundle:
         bundle.write((prod / "ca/ca.crt").read_text())

@@ -40,6 +40,7 @@ def test_store_is_created_reopened_restored_and_salvaged(tmp_path, storage):
 def test_cluster_directory_is_created_changed_and_restored(tmp_path):
     prod = browsed(tmp_path / "prod")
     back_up(tmp_path)
+    (tmp_path / "backup").mkdir(exist_ok=True)
     cli("cluster", "init", prod, "--hosts", "127.0.0.1", "--port", free_ports(2), "--backup-url", tmp_path / "backup")
     for command, *words in (["add-user", "ada"], ["renew"], ["remove-user", "ada"], ["restore"]):
         assert "._" not in cli("cluster", command, browsed(prod), *words)

@@ -194,7 +194,7 @@ def test_encrypted_snapshot_replaces_a_named_object(member, prefix, tmp_path):
     assert prefix.names() == ["a b?.db"]
     assert b"plaintext" not in prefix.get("a b?.db")
     assert f"{url} is encrypted" in cli("snapshot", "status", url, exit_code=1).stderr
-    assert "revision 11" in cli("snapshot", "restore", url, "--data-dir", tmp_path / "data", *key).stdout
+    assert "revision 11" in cli("snapshot", "restore", url, "--data-dir", tmp_path / "data", "--plaintext", *key).stdout
 
 
 FAULTS = {

@@ -65,7 +65,7 @@ def test_snapshot_passes_through_pipes(encrypted, member, temporary, tmp_path):
     assert (process.returncode, b"plaintext" in saved) == (0, not encrypted), report
     assert b"saved to standard output" in report
     assert '"revision": 4' in cli("snapshot", "status", "-", "-w", "json", *key, input=saved).stdout
-    restore = partial(cli, "snapshot", "restore", "-", "--data-dir", tmp_path / "data", *key)
+    restore = partial(cli, "snapshot", "restore", "-", "--data-dir", tmp_path / "data", "--plaintext", *key)
     assert "standard input" in restore(input=saved[:-5000], exit_code=1).stderr
     assert "revision 4" in restore(input=saved).stdout
 
@@ -136,7 +136,7 @@ def test_stopped_save_removes_its_partial_file(stop, temporary):
     async def run():
         stalled = trio.Event()
         async with serving(partial(stall, stalled=stalled)) as url:
-            with started(temporary, "save", temporary / "saved", "--endpoints", url) as process:
+            with started(temporary, "save", temporary / "saved", "--plaintext", "--endpoints", url) as process:
                 await stalled.wait()
                 assert list(temporary.glob("saved.*.part"))
                 process.send_signal(stop)
@@ -176,7 +176,7 @@ def test_frozen_member_ends_the_save(tmp_path):
         peer.mute = True
         await stall(peer, trio.Event())
 
-    result = against(frozen, "snapshot", "save", tmp_path / "saved", "--keepalive-timeout", "50ms")
+    result = against(frozen, "snapshot", "save", tmp_path / "saved", "--plaintext", "--keepalive-timeout", "50ms")
     assert "did not acknowledge a PING" in result.stderr
     assert not list(tmp_path.iterdir())
 
@@ -190,5 +190,18 @@ def test_pings_do_not_make_the_server_close_a_silent_snapshot(tmp_path, monkeypa
         await stall(peer, trio.Event())
 
     monkeypatch.setattr("trimaran_client.recipes.snapshot._NEXT_BYTE_S", 0.2)
-    assert "sent nothing" in against(silent, "snapshot", "save", tmp_path / "saved", "--keepalive-time", "1ms").stderr
+    assert (
+        "sent nothing"
+        in against(silent, "snapshot", "save", tmp_path / "saved", "--plaintext", "--keepalive-time", "1ms").stderr
+    )
     assert [peer.pings for peer in peers] == [0]
+
+
+def test_member_that_never_says_whether_it_is_encrypted_is_refused(tmp_path, monkeypatch):
+    async def silent(peer):
+        await peer.greet()
+        await peer.until_gone()
+
+    monkeypatch.setattr("trimaran_client.recipes.snapshot._NEXT_BYTE_S", 0.2)
+    assert "may be encrypted" in against(silent, "snapshot", "save", tmp_path / "saved").stderr
+    assert not list(tmp_path.iterdir())

@@ -80,7 +80,7 @@ def test_guide_works_on_a_cluster_from_init(page, folder):
 @pytest.fixture
 def operator(tmp_path):
     """A reader who can reach the machines db1 to db4 with ssh."""
-    (tmp_path / "shared").mkdir()
+    (tmp_path / "shared/prod").mkdir(parents=True)  # as the installation does
     places = {r"\bdb(\d|\$n)": r"127.0.0.1\1", "/mnt/trimaran-backup": str(tmp_path / "shared")}
     with closing(World(tmp_path)) as world, Reader(tmp_path / "work", places, **world.variables()) as reader:
         yield reader
@@ -117,7 +117,9 @@ def test_installing_the_members_again_keeps_the_data_of_a_cluster_made_from_a_st
     [script] = re.findall(r"```bash\n(.*?)```", (REPOSITORY / ON_MACHINES[0]).read_text(), re.DOTALL)
     (operator.folder / "install-member.sh").write_text(script)
     install = "for n in 1 2 3; do sh install-member.sh m$n db$n || break; done"
-    operator.run("""python -c 'import trimaran; trimaran.open_store_blocking("data").put("early", b"1")'""")
+    operator.run(
+        """python -c 'import trimaran; s = trimaran.open_store_blocking("data"); s.put("early", b"1"); s.close()'"""
+    )
     operator.run("trimaran cluster init prod --hosts db1,db2,db3 --backup-url /mnt/trimaran-backup/prod --from ./data")
     operator.run(f"cp -rp prod saved; {install}; . prod/client/env; eventually 'trimaran put late 2'")
     operator.run("cp -rp saved/hosts/m1/data prod/hosts/m1/; ! sh install-member.sh m1 db1", "If m1 has ever run, ...")

@@ -124,7 +124,7 @@ def test_cluster_moves_to_new_addresses(tmp_path):
     port = free_ports(6)
     force = force.replace(":2379", f":{port}").replace(":2380", f":{port + 1}")
     serve_once(prod, force)
-    shell(prod, re.sub(r"--hosts \S+", f"--port {port}", create))
+    shell(prod, re.sub(r"--hosts \S+ --backup-url \S+", f"--port {port}", create))
     with serving(prod / "moved"):
         assert as_root(prod / "moved", "trimaran get old") == "old\nv\n"
 

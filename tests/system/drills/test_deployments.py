@@ -20,6 +20,8 @@ from tests.compatibility.released.released_build import PREVIOUS_VERSION, packag
 from tests.plugins.client.host.shared.hosts import has_host, hosts, refusal, releases, replace_host, until
 from tests.plugins.commands.composed import read_until, shell, started
 from tests.servers import child_environment, free_ports
+from trimaran.disk.datadir import LOCK
+from trimaran_client.file_locks import is_locked
 
 pytestmark = [pytest.mark.long, pytest.mark.cluster, pytest.mark.timeout(900)]
 
@@ -153,6 +155,7 @@ def test_application_keeps_serving_and_keeps_its_data_through_its_deployments(tm
         keys = site.get("/keys")
     assert {keys[key][0] for key, deployment in site.responses.items() if deployment} == {1}
 
+    until(lambda: not is_locked(data / LOCK))  # the host outlives its workers briefly
     port = free_ports(6)
     shell(tmp_path, f"trimaran cluster init prod --from ./data --port {port}")
     assert "a member of a cluster" in refusal(tmp_path / "prod/m1/data")

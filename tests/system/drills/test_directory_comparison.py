@@ -26,6 +26,7 @@ class Site:
     def __init__(self, folder, stack, flags):
         self.prod, self.port, self._stack = folder / "prod", free_ports(2), stack
         hosts = ["--hosts", "127.0.0.1,127.0.0.2", "--port", self.port, "--backup-url", folder / "backup"]
+        (folder / "backup").mkdir(parents=True, exist_ok=True)
         cli("cluster", "init", self.prod, *hosts, *flags)
         self.machines = shutil.copytree(self.prod / "hosts", folder / "machines")
         self.runners = [self.start(name) for name in ("m1", "m2")]

@@ -55,10 +55,11 @@ def serving(folders):
 def create(folder, *flags):
     new_machines(prod := folder / "prod")
     places = ["--hosts", ",".join(HOSTS), "--port", free_ports(6), "--backup-url", folder / "backup"]
+    (folder / "backup").mkdir(parents=True, exist_ok=True)
     deliver(prod, cli("cluster", "init", prod, *places, *flags))
     with serving(members(prod)):
         write(prod)
-        as_root(prod, "ETCDCTL_ENDPOINTS=${ETCDCTL_ENDPOINTS%%,*} trimaran snapshot save ../saved.db")
+        as_root(prod, "ETCDCTL_ENDPOINTS=${ETCDCTL_ENDPOINTS%%,*} trimaran snapshot save ../saved.db --plaintext")
         archived(folder / "backup")
     return prod
 

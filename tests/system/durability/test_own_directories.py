@@ -31,7 +31,7 @@ def load(client, snapshot):
         result = client.txn(success=[trimaran.Put(f"k/{batch % 20}/{n}", os.urandom(1000)) for n in range(100)])
     client.compact(result.revision, physical=True)
     client.maintenance.defragment()
-    save_snapshot_blocking(client, snapshot)
+    save_snapshot_blocking(client, snapshot, plaintext=True)
     assert client.get_prefix("k/", count_only=True).count == 2000
 
 

@@ -78,7 +78,7 @@ def _restores(cluster, sample, name, *flags):
     """False if a compaction came between the sample and the next revision, so that the hashes cannot be compared."""
     data_dir = cluster.directory / f"restored-{name}"
     if cluster.combination.features.encrypted:
-        flags += ("--encryption-key-file", cluster.directory / "backup.key")
+        flags += ("--encryption-key-file", cluster.directory / "backup.key", "--plaintext")
     cli("snapshot", "restore", cluster.directory / "archive", "--data-dir", data_dir, *flags)
     with closing(SqliteState(data_dir / "state.db")) as state:
         store = Store(state, WriteBatch())

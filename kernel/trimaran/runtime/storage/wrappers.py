@@ -25,6 +25,7 @@ class Wrappers:
         self._opened = opened
         #: The wrappers without which the stored data cannot be read.
         self.formats = [plugin.name for plugin, _ in opened if plugin.changes_format]
+        self.encrypts = any(plugin.may_encrypt for plugin, _ in opened)
         #: The temporary files that may still be open, and their wrapped forms. Worker threads add to it.
         self._files: dict[BinaryIO, BinaryIO] = {}
 

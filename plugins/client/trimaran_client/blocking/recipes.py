@@ -148,6 +148,7 @@ def save_snapshot_blocking(
     endpoint: str | None = None,
     progress: SnapshotProgress | None = None,
     encoder: SnapshotEncoder | None = None,
+    plaintext: bool = False,
 ) -> SavedSnapshot:
     """Save the whole store to a file, from which `restore_snapshot` can make a new one.
 
@@ -155,10 +156,17 @@ def save_snapshot_blocking(
     'backup.db'
 
     `endpoint` selects the member, by default any. Other threads can read `progress`, and `encoder` can
-    encrypt the file. Raises SnapshotIncomplete, ApiError or OSError, and then leaves an older file at
-    `path` unchanged.
+    encrypt the file. An encrypted store needs either that or `plaintext=True`. Raises PlaintextRefused,
+    SnapshotIncomplete, ApiError or OSError, and then leaves an older file at `path` unchanged.
     """
     check_blocking(client)
     return call_in(
-        client.portal, save_snapshot, client.inner, path, endpoint=endpoint, progress=progress, encoder=encoder
+        client.portal,
+        save_snapshot,
+        client.inner,
+        path,
+        endpoint=endpoint,
+        progress=progress,
+        encoder=encoder,
+        plaintext=plaintext,
     )

@@ -69,6 +69,7 @@ from trimaran_client.recipes.naming import Resolver as Resolver
 from trimaran_client.recipes.ordering import OrderingViolation as OrderingViolation
 from trimaran_client.recipes.ordering import ordered as ordered
 from trimaran_client.recipes.rwmutex import RWMutex as RWMutex
+from trimaran_client.recipes.snapshot import PlaintextRefused as PlaintextRefused
 from trimaran_client.recipes.snapshot import SavedSnapshot as SavedSnapshot
 from trimaran_client.recipes.snapshot import SnapshotIncomplete as SnapshotIncomplete
 from trimaran_client.recipes.snapshot import SnapshotProgress as SnapshotProgress

@@ -2,6 +2,7 @@
 
 The server decides what is in the file: a bbolt database.
 Invariants: the file appears under its name complete, verified and durable, or not at all. Only its owner may read it.
+An encrypted member's state is not written in clear text unless the caller asks for that.
 Source: etcd client/v3/snapshot/v3_snapshot.go, server/etcdserver/api/v3rpc/maintenance.go (behaviour).
 """
 
@@ -18,10 +19,13 @@ from typing import Protocol, TypeVar
 
 import anyio.to_thread
 
+from trimaran.api.errors import ApiError, PermissionDenied, StatusCode
 from trimaran.api.snapshot import ALIGNMENT_BYTES, HASH_BYTES
 from trimaran.disk.fsync import PartFile
+from trimaran_client.backend import CallOptions
 from trimaran_client.client import Client
 from trimaran_client.kinds import async_only
+from trimaran_support.key_report import STATUS_PATH, KeyReport
 from trimaran_support.locations import expand_home
 
 T = TypeVar("T")
@@ -36,6 +40,20 @@ _NEXT_BYTE_S = 120.0
 
 class SnapshotIncomplete(Exception):
     """The stream ended early or stalled, or the data does not match the server's SHA-256. No file is left."""
+
+
+class PlaintextRefused(Exception):
+    """The member is encrypted, or may be, and its data would be written in clear text. Nothing was written.
+
+    `reason` is the message without its advice.
+    """
+
+    def __init__(self, reason: str) -> None:
+        super().__init__(reason)
+        self.reason = reason
+
+    def __str__(self) -> str:
+        return f"{self.reason}: pass an encoder to encrypt the snapshot, or plaintext=True to save it in clear text"
 
 
 @dataclass(slots=True)
@@ -74,6 +92,7 @@ async def save_snapshot(
     endpoint: str | None = None,
     progress: SnapshotProgress | None = None,
     encoder: SnapshotEncoder | None = None,
+    plaintext: bool = False,
 ) -> SavedSnapshot:
     """Save the state of one member as `etcdctl snapshot save` does: the database, followed by its SHA-256.
 
@@ -83,8 +102,13 @@ async def save_snapshot(
     A file at `path` is replaced only at the very end. Disk work is done in worker threads. Raises
     SnapshotIncomplete, ApiError or OSError. After an error or a cancellation, no new file is left, and an old file at
     `path` is unchanged. One exception: if asyncio's own `Task.cancel` comes in the very last step, the complete new
-    file may be there. `encoder` can encrypt the file: see docs/encryption.md.
+    file may be there.
+
+    `encoder` can encrypt the file: see docs/encryption.md. Without one, a member that is encrypted, or does not say,
+    raises PlaintextRefused, unless you pass `plaintext=True`.
     """
+    if encoder is None and not plaintext:
+        await require_unencrypted(client, endpoint)
     progress = SnapshotProgress() if progress is None else progress
     part = _Part(path, encoder)
     try:
@@ -102,11 +126,15 @@ async def stream_snapshot(
     write: Callable[[bytes], Awaitable[None]],
     progress: SnapshotProgress,
     encoder: SnapshotEncoder | None = None,
+    *,
+    plaintext: bool = False,
 ) -> SavedSnapshot:
     """As `save_snapshot`, but passes the bytes to `write` as they arrive. The result's `path` is "-".
 
     After an error, the output lacks its end, so it fails verification.
     """
+    if encoder is None and not plaintext:
+        await require_unencrypted(client)
     checksum = _Checksum()
 
     async def pass_on(data: bytes) -> None:
@@ -118,6 +146,28 @@ async def stream_snapshot(
     if encoder is not None:
         await write(encoder.finish())
     return SavedSnapshot(Path("-"), checksum.size, digest, version)
+
+
+async def require_unencrypted(client: Client, endpoint: str | None = None) -> None:
+    """Return only if the member is known to store its data in clear text. Raises PlaintextRefused, ApiError."""
+    backend = client.backend.using(CallOptions(timeout_s=None))  # as for the snapshot itself
+    try:
+        with anyio.fail_after(_NEXT_BYTE_S):
+            response = await backend.call(STATUS_PATH, b"", endpoint=endpoint)
+    except PermissionDenied as error:
+        # If the snapshot is denied too, that is the error to report: no other argument would help.
+        async with client.maintenance.snapshot(endpoint):
+            pass
+        raise PlaintextRefused(f"the member may be encrypted, and this user may not call {STATUS_PATH}") from error
+    except ApiError as error:
+        if error.code is StatusCode.UNIMPLEMENTED:  # etcd, which does not encrypt
+            return
+        raise
+    except TimeoutError as error:
+        raise PlaintextRefused(f"the member may be encrypted, and has not said so in {_NEXT_BYTE_S:g} s") from error
+    report = KeyReport.decode(response)
+    if report.encrypts or report.active:  # a member of 0.8 sends only `active`
+        raise PlaintextRefused("the member is encrypted")
 
 
 async def _receive(

@@ -5,7 +5,6 @@ trimaran_parts/maintenance/keys.py is the other side.
 
 from __future__ import annotations
 
-from contextlib import suppress
 from typing import Final
 
 import trio
@@ -17,7 +16,6 @@ from trimaran_client.client import Client
 from trimaran_support.key_report import DONE, REENCRYPT_PATH, RUNNING, STATUS_PATH, KeyReport
 
 _POLL_S: Final = 0.2
-_BRIEFLY_S: Final = 5.0
 
 
 async def report_of(client: Client, member: int | None = None, path: str = STATUS_PATH) -> KeyReport:
@@ -29,13 +27,6 @@ async def report_of(client: Client, member: int | None = None, path: str = STATU
     if member is not None:
         request["member"] = f"{member:x}"
     return KeyReport.decode(await client.backend.call(path, request.SerializeToString()))
-
-
-async def is_encrypted(client: Client) -> bool:
-    """Whether the connected member says so in time. etcd cannot, and a policy may deny the call."""
-    with trio.move_on_after(_BRIEFLY_S), suppress(ApiError):
-        return bool((await report_of(client)).active)
-    return False
 
 
 async def rewrite_state(client: Client, member: int) -> None:

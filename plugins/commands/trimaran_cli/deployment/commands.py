@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import os
 import re
+import shlex
 import socket
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import ExitStack
 from itertools import takewhile
 from pathlib import Path
 from typing import Any, Final
@@ -20,11 +22,16 @@ from trimaran.node import NodeConfig
 from trimaran_cli.ctl.printer_keys import counted
 from trimaran_cli.deployment.certificates import CERTIFICATE_DAYS
 from trimaran_cli.deployment.changes import directory_argument, scp_target
-from trimaran_cli.deployment.composing import check_files, compose
+from trimaran_cli.deployment.composing import check_member, compose, trial_member
 from trimaran_cli.deployment.contents import cluster_files
-from trimaran_cli.deployment.directory import member_folders, require_empty, shell_word, write_files
-from trimaran_cli.deployment.existing import MemberFolder
-from trimaran_cli.deployment.omissions import omission_lines
+from trimaran_cli.deployment.directory import (
+    creating_backup_folder,
+    member_folders,
+    require_empty,
+    shell_word,
+    write_files,
+)
+from trimaran_cli.deployment.omissions import require_carried_over
 from trimaran_cli.deployment.plan import CA_FOLDER, LOG_FILE, PROFILE, Member, parse_hosts, plan_members
 from trimaran_cli.deployment.runner import Runner
 from trimaran_cli.deployment.seeding import Source, write_seeded
@@ -35,6 +42,7 @@ from trimaran_settings.config_file import CONFIG_DIR
 from trimaran_settings.model import SETTINGS
 from trimaran_settings.plugin_options import PluginOptions, with_option_flags, with_order_options
 from trimaran_support.locations import expand_home
+from trimaran_support.s3_url import SCHEME
 from trimaran_tools.snapshot_file import RestoreError
 
 Options = Sequence[tuple[str, Any]]
@@ -77,14 +85,15 @@ def _plugin_flag(name: str, text: str, **options: Any) -> Callable[[F], F]:
     "--backup-url",
     type=backup_location,
     metavar="URL",
-    show_default="DIRECTORY/backup; with --hosts, in each member's folder",
+    show_default="DIRECTORY/backup; none with --hosts",
     help="Shared directory or s3://BUCKET/PREFIX for the continuous backup.",
 )
+@click.option("--no-backup", is_flag=True, help="Create the cluster without a continuous backup.")
 @click.option(
     "--from",
     "origin",
     type=UserPath(exists=True, path_type=Path),
-    help="Data directory or snapshot file whose keys, history and leases the cluster begins with.",
+    help="Closed data directory or snapshot file whose keys, history and leases the cluster begins with.",
 )
 @click.option(
     "--encryption-key-file",
@@ -92,6 +101,7 @@ def _plugin_flag(name: str, text: str, **options: Any) -> Callable[[F], F]:
     show_default="the one that the store was last opened with",
     help="Key file of an encrypted --from.",
 )
+@click.option("--plaintext", is_flag=True, help="Copy an encrypted --from into a cluster that is not encrypted.")
 @click.option(
     "--source-plugin-option",
     type=PluginOption(),
@@ -131,8 +141,10 @@ def init(
     hosts: list[str] | None,
     port: int,
     backup_url: str | None,
+    no_backup: bool,
     origin: Path | None,
     encryption_key_file: Path | None,
+    plaintext: bool,
     transport: str | None,
     source_plugin_option: Options,
     order_option: Options,
@@ -150,6 +162,9 @@ def init(
         raise click.UsageError("--encryption-key-file is for --from; to encrypt the cluster, pass --wrappers encrypted")
     if source_plugin_option and not origin:
         raise click.UsageError("--source-plugin-option is for --from")
+    if plaintext and not origin:
+        raise click.UsageError("--plaintext is for --from")
+    backup_setting = _backup_setting(backup_url, no_backup=no_backup, is_remote=bool(hosts))
     members = plan_members(hosts or (), port)
     try:
         require_empty(directory)
@@ -160,28 +175,34 @@ def init(
         if origin:
             target = NodeConfig(**{name: value for name, value in plugins.items() if value}, plugin_options=options)
             source = Source(origin, encryption_key_file, target, with_option_flags({}, source_plugin_option))
-        if source and (source.wrappers or source.keys is not None) and plugins["wrappers"] is None:
+            source.require_outside(directory)
+        if source and (source.wrappers or source.keys is not None) and plugins["wrappers"] is None and not plaintext:
             plugins["wrappers"] = source.wrappers or ("encrypted",)  # plain names, so `compose` requires installed ones
-        chosen = compose(
-            backup_url or f"{CONFIG_DIR}/{'backup' if hosts else '../backup'}", transport, options, plugins
-        )
+        chosen = compose(backup_setting, transport, options, plugins)
         files = cluster_files(directory, members, chosen)
-        check_files(files, members[0], is_remote=bool(hosts))
-        if source:
-            write_seeded(directory, files, members, source)
-            config = MemberFolder(directory / members[0].folder).loaded_config
-            click.echo(_backup_note(directory, backup_url, is_remote=bool(hosts)))
-            for line in omission_lines(source, config, has_backup_url=bool(backup_url)):
-                click.echo(line)
-        else:
-            write_files(directory, files)
+        with trial_member(files, members[0]) as tried:
+            notes = []
+            if source:
+                notes = require_carried_over(source, tried.loaded_config, backup_url, plaintext=plaintext)
+            check_member(tried, is_remote=bool(hosts))
+        with ExitStack() as stack:
+            if not (no_backup or hosts or (backup_url or "").startswith(SCHEME)):
+                folder = Path(backup_url or directory.absolute() / "backup")
+                stack.enter_context(creating_backup_folder(folder, directory))
+            if source:
+                write_seeded(directory, files, members, source)
+            else:
+                write_files(directory, files)
+        if source and not no_backup:
+            click.echo(_backup_note(directory, backup_url))
+        for line in notes:
+            click.echo(line)
     except (OSError, ValueError, StartupError, AwayError, RestoreError, SharedLogError) as error:
         has_own_place = origin and origin.is_dir() and any(name.startswith("storage.") for name, _ in plugin_option)
         advice = _SOURCE_ADVICE if has_own_place and not source_plugin_option else ""
         raise click.ClickException(f"cannot create the cluster in {directory}: {error}{advice}") from error
-    click.echo(
-        f"Created {counted(len(members), 'member')} in {directory}, with TLS, access control and continuous backup."
-    )
+    features = "TLS and access control, but no backup" if no_backup else "TLS, access control and continuous backup"
+    click.echo(f"Created {counted(len(members), 'member')} in {directory}, with {features}.")
     click.echo(f"Keep {directory / CA_FOLDER} and {directory / PROFILE.parent} private: their keys give full access.")
     click.echo(f"Renew the certificates within {CERTIFICATE_DAYS} days: trimaran cluster renew {shell_word(directory)}")
     if (key := members[0].folder / "data.key") in files:
@@ -201,10 +222,24 @@ def init(
         click.echo(f"Next: trimaran cluster run {shell_word(directory)}")
 
 
-def _backup_note(directory: Path, backup_url: str | None, *, is_remote: bool) -> str:
+def _backup_setting(backup_url: str | None, *, no_backup: bool, is_remote: bool) -> str | None:
+    """The value of backup-url in the members' files."""
+    if no_backup and backup_url:
+        raise click.UsageError("--no-backup and --backup-url cannot be combined")
+    if no_backup or backup_url:
+        return backup_url
+    if is_remote:
+        raise click.UsageError(
+            "members on several machines need a backup that they all share: pass --backup-url with a shared directory "
+            "or s3://BUCKET/PREFIX, or pass --no-backup"
+        )
+    return f"{CONFIG_DIR}/../backup"
+
+
+def _backup_note(directory: Path, backup_url: str | None) -> str:
     if backup_url and not Path(backup_url).is_relative_to(directory.absolute()):
         return f"The backup now goes to {backup_url}."
-    place = backup_url or ("each member's folder" if is_remote else directory / "backup")
+    place = backup_url or directory / "backup"
     return f"The backup now goes to {place}, beside the data: a disk failure can destroy both."
 
 
@@ -228,8 +263,9 @@ def require_free_ports(members: Sequence[Member]) -> None:
 
 
 def _steps_for_hosts(directory: Path, members: Sequence[Member], backup_url: str | None) -> Iterator[str]:
-    if not backup_url:
-        yield "Warning: the backup is on the leader's own disk. Set backup-url to shared storage in each member.toml here."
+    if backup_url and not backup_url.startswith(SCHEME):
+        # Only there is it on the shared disk, and owned by the members' user.
+        yield f"Create the backup's folder on the shared disk, as the members' user: mkdir {shlex.quote(backup_url)}"
     yield "Next: copy each folder to its machine:"
     for each in members:
         yield f"  scp -rp {shell_word(directory / each.folder)} {scp_target(each.host)}"

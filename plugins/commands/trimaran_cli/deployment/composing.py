@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -37,7 +38,9 @@ _BUILT_IN: Final = ("tcp", "tls", "nacl")
 _NEEDED: Final = {"authorization": "policy", "auth_callers": "certificate"}
 
 
-def compose(backup_url: str, transport: str | None, options: PluginOptions, selected: Mapping[str, Any]) -> Composition:
+def compose(
+    backup_url: str | None, transport: str | None, options: PluginOptions, selected: Mapping[str, Any]
+) -> Composition:
     """Work out the cluster's plugins and options. `selected` has the parsed settings that select them, by keyword."""
     plugins, selected = Plugins(), {name: value for name, value in selected.items() if value}
     if "," in selected.get("auth_token", ""):  # move inline options to the table, where paths become absolute
@@ -62,13 +65,14 @@ def compose(backup_url: str, transport: str | None, options: PluginOptions, sele
         if "storage" in selected:
             settings["state-cache-dir"] = f"{CONFIG_DIR}/cache"
     selected |= {"transports": transport} if isinstance(transport, GivenName) else {}
+    encrypts = bool(encrypting_wrappers(config, plugins))  # this also refuses a name that is not installed
     return Composition(
         backup_url,
         plugins.transport(transport or "tls") if order.open_consensus else None,
         {name.replace("_", "-"): _written(value) for name, value in selected.items()} | settings,
         each_option(options, partial(DeclaredOptions(config, skips_built_in=False).anchored, anchor=_anchored)),
         _plugin_files(config),
-        bool(encrypting_wrappers(config, plugins)) and "encrypted" not in config.wrappers,
+        encrypts and backup_url is not None and "encrypted" not in config.wrappers,
     )
 
 
@@ -95,22 +99,27 @@ def _anchored(path: str) -> str:
     return os.path.abspath(expand_home(path)) if is_relative else path
 
 
-def check_files(files: Mapping[Path, str], member: Member, *, is_remote: bool) -> None:
-    """The checks of `trimaran config show`. A shared log must also be reachable and unused."""
+@contextmanager
+def trial_member(files: Mapping[Path, str], member: Member) -> Iterator[MemberFolder]:
+    """A temporary copy of a member's folder, for the checks that precede all writes to the cluster's directory."""
     with temporary_folder() as folder:
         write_files(folder, {path: text for path, text in files.items() if path.is_relative_to(member.folder)})
-        tried = MemberFolder(folder / member.folder)
-        try:
-            _check(tried, is_remote=is_remote)
-        except AwayError as error:
-            if not is_remote:
-                raise
-            click.echo(f"Warning: {tried.config.order} cannot be checked from this machine: {error}", err=True)
-        except PluginError as error:
-            if not (is_remote and _lacks_secret(error)):
-                raise
-            _check_without_secrets(tried.loaded_config)
-            click.echo(f"Warning: the plugins cannot be opened on this machine: {error}", err=True)
+        yield MemberFolder(folder / member.folder)
+
+
+def check_member(tried: MemberFolder, *, is_remote: bool) -> None:
+    """The checks of `trimaran config show`. A shared log must also be reachable and unused."""
+    try:
+        _check(tried, is_remote=is_remote)
+    except AwayError as error:
+        if not is_remote:
+            raise
+        click.echo(f"Warning: {tried.config.order} cannot be checked from this machine: {error}", err=True)
+    except PluginError as error:
+        if not (is_remote and _lacks_secret(error)):
+            raise
+        _check_without_secrets(tried.loaded_config)
+        click.echo(f"Warning: the plugins cannot be opened on this machine: {error}", err=True)
 
 
 def _lacks_secret(error: PluginError) -> bool:

@@ -163,6 +163,16 @@ def _peer_tls(transport: TransportPlugin | None) -> str:
     return (_PEER_CA if transport.name == "tls" else _PEER_CA_OPTIONAL.format(transport.name)) + _PEER_TLS
 
 
+def _backup(url: str | None) -> str:
+    if url is None:
+        return "# There is no continuous backup. To add one, set backup-url on all members (docs/backup.md).\n"
+    return f"""\
+# The leader archives every change. Use a directory or s3://BUCKET/PREFIX that all members share (docs/backup.md).
+backup-url = {json.dumps(url, ensure_ascii=False)}
+backup-retention = "7d"
+"""
+
+
 def _configuration(name: str, tables: Mapping[str, Any], token: str, chosen: Composition) -> str:
     plugins: dict[str, dict[str, Any]] = {}
     for table, options in chosen.plugin_options.items():
@@ -191,10 +201,7 @@ key-file = "{CONFIG_DIR}/server.key"
 # How far back `trimaran history` and `trimaran revert` can go without the backup.
 auto-compaction-retention = "24h"
 
-# The leader archives every change. Use a directory or s3://BUCKET/PREFIX that all members share (docs/backup.md).
-backup-url = {json.dumps(chosen.backup_url, ensure_ascii=False)}
-backup-retention = "7d"
-
+{_backup(chosen.backup_url)}
 # Add other settings above this line. `name` selects this member's table.
 {tomlkit.dumps(({"plugins": plugins} if plugins else {}) | {"members": tables})}"""
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import shlex
 import tomllib
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
@@ -63,6 +63,25 @@ def writing_files(directory: Path, files: Mapping[Path, str]) -> Iterator[None]:
     yield
     (directory / INCOMPLETE).unlink()
     fsync_dir(directory)
+
+
+@contextmanager
+def creating_backup_folder(folder: Path, directory: Path) -> Iterator[None]:
+    """Create the folder, without which an empty member does not start. If the block fails, it is removed again."""
+    missing = [each for each in (folder, *folder.parents) if not each.exists()]
+    if len(missing) > 1 and not folder.is_relative_to(directory.absolute()):
+        raise click.ClickException(
+            f"{folder.parent} does not exist, so nothing was written; mount the backup's disk, or run: "
+            f"mkdir -p {shell_word(folder.parent)}"
+        )
+    make_dirs(folder)
+    try:
+        yield
+    except BaseException:
+        with suppress(OSError):  # it is not empty
+            for each in missing:
+                each.rmdir()
+        raise
 
 
 def member_folders(directory: Path) -> list[Path]:

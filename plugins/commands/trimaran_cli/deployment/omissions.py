@@ -1,5 +1,6 @@
-"""What `trimaran cluster init --from` has not carried over from its source, and how to keep each of those protections.
+"""Compares the source of `trimaran cluster init --from` with the new cluster, before anything is written.
 
+A protection that the cluster would lack is refused if a flag can keep it. Everything else that is left behind is listed.
 Invariant: values come only from the source's record and terms, which have no secrets.
 """
 
@@ -9,7 +10,7 @@ import shlex
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import tomlkit
 
@@ -23,81 +24,183 @@ from trimaran_cli.deployment.seeding import Source
 from trimaran_host.shared.restore_check import is_clustered
 from trimaran_host.shared.run_directory import RunDirectory
 from trimaran_settings.config_file import CONFIG_DIR
-from trimaran_settings.plugin_files import listed
-from trimaran_settings.protections import AUDIT_LOG, BACKUP, BACKUP_KEY, name_of, omitted, selection_of, table_of
+from trimaran_settings.plugin_files import listed, loader_for
+from trimaran_settings.protections import (
+    AUDIT_LOG,
+    BACKUP,
+    BACKUP_KEY,
+    SETTINGS,
+    forget_command,
+    name_of,
+    named,
+    omitted,
+    selection_of,
+    table_of,
+)
 from trimaran_settings.record import Record, read_protections, selected_protections
+from trimaran_tools.plaintext import require_encrypted
+from trimaran_tools.snapshot_file import RestoreError
 
 _AGAIN = "delete the new directory, and create the cluster again"
 _POLICY = "authorization=policy"
 #: Every cluster has these, so they replace nothing.
 _ALWAYS = (_POLICY, "auth_callers=certificate")
+_BACKUP_TIMES = ("tasks.backup.interval", "tasks.backup.retention", "tasks.backup.snapshot_interval")
+#: The settings that have a line of their own, or that mean nothing to a cluster.
+_NOT_OTHER = {
+    *("name", "storage", "wrappers", "tasks", "auto_compaction_retention", "quota_backend_bytes"),
+    *SETTINGS,
+}
 
 
-def omission_lines(source: Source, config: NodeConfig, *, has_backup_url: bool) -> Iterator[str]:
-    """Yield a line for each setting that is not carried over. `config` is that of a new member."""
-    for what, remedy in _omissions(source, config, has_backup_url):
-        yield escaped(f"Not carried over: {what}. To keep it, {remedy}")
-    yield from map(escaped, _newer_writes(source.path))
-    if source.record is None:
-        yield "The source has no record of its settings: compare its access control, checks and backup with the cluster's."
+class _Omission(NamedTuple):
+    """Something that the cluster lacks, and the flags that keep it. A `protection`, given by name, is refused."""
+
+    what: str
+    flags: str
+    protection: str = ""
 
 
-def _newer_writes(path: Path) -> Iterator[str]:
-    if url := _path(_terms(path), "tasks.backup.url", ""):
-        try:
-            if not is_clustered(path) and currency_of(path, url) is Currency.BEHIND:
-                yield (
-                    f"Warning: {path} is behind its backup {url}. To keep any newer writes, "
-                    f"{_AGAIN} from the directory that ran last."
-                )
-        except (ArchiveError, StartupError) as error:
-            yield f"Warning: {path} could not be compared with its backup: {error}"
+def require_carried_over(source: Source, config: NodeConfig, backup_url: str | None, *, plaintext: bool) -> list[str]:
+    """Raise RestoreError if the cluster would lack writes or protections. Returns a line for each other omission.
 
-
-def _omissions(source: Source, config: NodeConfig, has_backup_url: bool) -> Iterator[tuple[str, str]]:
+    `config` is that of a new member, and `backup_url` the user's flag.
+    """
+    terms = _terms(source.path)
+    _require_current(source.path, terms)
+    if not plaintext and source.is_encrypted():
+        require_encrypted(config, loader_for(config), source.path, "add `encrypted` to --wrappers, or pass --plaintext")
     earlier = read_protections(source.path) if source.path.is_dir() else []
-    terms, selected = _terms(source.path), selected_protections(config)
-    wrappers = list(map(name_of, listed(config.wrappers)))
-    if BACKUP in earlier and not has_backup_url:
+    omissions = list(_backup(earlier, terms, config, backup_url))
+    if source.record:
+        omissions += _plugins(source.record, earlier, config)
+    if refused := [each for each in omissions if each.protection]:
+        raise RestoreError(_refusal(source.path, refused))
+    omissions += _storage(source, config)
+    left = [(each.what, f"{_AGAIN} with {each.flags}") for each in omissions]
+    left += _settings(source.record, earlier, terms, config)
+    lines = [f"Not carried over: {what}. To keep it, {remedy}" for what, remedy in left]
+    if source.record is None:
+        lines.append(
+            "The source has no record of its settings: compare its access control, checks, tasks and backup with the cluster's."
+        )
+    return list(map(escaped, lines))
+
+
+def _refusal(path: Path, refused: list[_Omission]) -> str:
+    lines = [f"it would lack protections that {path} has:"]
+    lines += [f"  {each.what}: pass {each.flags}" for each in refused]
+    lines.append(f"To go without them, first run: {forget_command(path, [each.protection for each in refused])}")
+    return "\n".join(map(escaped, lines))
+
+
+def _require_current(path: Path, terms: Mapping[str, str]) -> None:
+    """Another directory may have taken over the backup, and have newer writes."""
+    url = _path(terms, "tasks.backup.url", "")
+    if not url or BACKUP not in read_protections(path):
+        return
+    anyway = f"To copy it as it is, first run: {forget_command(path, [BACKUP])}"
+    try:
+        is_behind = not is_clustered(path) and currency_of(path, url) is Currency.BEHIND
+    except (ArchiveError, StartupError) as error:
+        raise RestoreError(f"{path} cannot be compared with its backup ({error}). {anyway}") from error
+    if is_behind:
+        raise RestoreError(f"{path} is behind its backup {url}: use the directory that ran last. {anyway}")
+
+
+def _backup(earlier: list[str], terms: Mapping[str, str], config: NodeConfig, url: str | None) -> Iterator[_Omission]:
+    selected = selected_protections(config)
+    if BACKUP in earlier and not url:
         # The URL itself belongs to the source, so an automatic restore from it would not take the cluster's data.
         path = _path(terms, "tasks.backup.url", "")
-        in_words = f"{_AGAIN} with a new URL for the backup in --backup-url"
-        yield "the backup's location", _again("--backup-url", f"{path}/cluster") if path else in_words
-    if BACKUP_KEY in earlier and BACKUP_KEY not in selected and "encrypted" not in wrappers:
+        flags = shlex.join(["--backup-url", f"{path}/cluster"]) if path else "a new URL for the backup in --backup-url"
+        if BACKUP in selected:
+            yield _Omission("the backup's location", flags)
+        else:
+            yield _Omission("the backup", f"{flags}, and not --no-backup", BACKUP)
+    is_encrypted = BACKUP_KEY in selected or "encrypted" in map(name_of, listed(config.wrappers))
+    if BACKUP_KEY in earlier and BACKUP in selected and not is_encrypted:
         file = _path(terms, "tasks.backup.key_file", "FILE")
-        yield "the backup's encryption", _again("--plugin-option", f"tasks.backup.key_file={file}")
-    wanted = source.wrappers or ("encrypted",) * (source.keys is not None)
-    for name in (each for each in wanted if each not in wrappers):
-        what = "encryption at rest" if name == "encrypted" else f"the wrapper {name}"
-        yield what, _again("--wrappers", ",".join(dict.fromkeys([*wanted, *wrappers])))
+        flags = shlex.join(["--plugin-option", f"tasks.backup.key_file={file}"])
+        yield _Omission("the backup's encryption", flags, BACKUP_KEY)
+
+
+def _plugins(record: Record, protections: list[str], config: NodeConfig) -> Iterator[_Omission]:
+    """The plugins that the cluster lacks, or has without their options. A new one may replace one of its kind."""
+    earlier = [name for name in protections if name not in (BACKUP, BACKUP_KEY, *_ALWAYS)]
+    selected = selected_protections(config)
+    unreplaced = omitted(earlier, selected, [name for name in selected if name not in _ALWAYS])
+    optional = [name for name in named("observers", record.listed("observers")) if name not in earlier]
+    for name in (*earlier, *optional):
+        options = record.settings.get("plugin_options", {}).get(table_of(name), {})
+        if name not in selected:
+            what = "the audit log" if name == AUDIT_LOG else name
+            yield _Omission(what, _selecting_flags(name, options, record, config), name if name in unreplaced else "")
+            continue
+        given = {option.replace("-", "_") for option in config.plugin_options.get(table_of(name), {})}
+        lacking = {option: value for option, value in options.items() if option.replace("-", "_") not in given}
+        if flags := shlex.join(_option_flags(table_of(name), lacking)):
+            # Without any of its options, a check may accept everything.
+            is_refused = name in earlier and not given
+            yield _Omission(f"the options of {name}", flags, name if is_refused else "")
+
+
+def _selecting_flags(name: str, options: Mapping[str, Any], record: Record, config: NodeConfig) -> str:
+    """The flags that add a plugin. They list all plugins of its kind, because only a flag's last occurrence counts."""
+    setting, plugin = selection_of(name)
+    flag = f"--{setting.replace('_', '-')}"
+    plugins = record.listed(setting)
+    if name == AUDIT_LOG:
+        plugins.append(plugin)
+        options = {**options, "file": f"{CONFIG_DIR}/audit.log"}  # each member needs a file of its own
+    if plugin not in plugins:  # a Python object, a file, or a plugin with a secret
+        return f"its name or .py file in {flag}, and any --plugin-option"
+    selected = selected_protections(config)
+    plugins += [name_of(each) for each in listed(getattr(config, setting)) if f"{setting}={name_of(each)}" in selected]
+    return shlex.join([flag, ",".join(dict.fromkeys(plugins)), *_option_flags(table_of(name), options)])
+
+
+def _storage(source: Source, config: NodeConfig) -> Iterator[_Omission]:
+    if source.storage and source.storage != name_of(config.storage):
+        yield _Omission(f"the storage backend {source.storage}", shlex.join(["--storage", source.storage]))
+    wanted = [*source.wrappers, *(source.record.listed("wrappers") if source.record else ())]
+    wrappers = list(map(name_of, listed(config.wrappers)))
+    flags = shlex.join(["--wrappers", ",".join(dict.fromkeys([*wanted, *wrappers]))])
+    for name in dict.fromkeys(wanted):
+        if name not in wrappers:
+            yield _Omission(f"the wrapper {name}", flags)
+
+
+def _settings(
+    record: Record | None, earlier: list[str], terms: Mapping[str, str], config: NodeConfig
+) -> Iterator[tuple[str, str]]:
+    """What has no flag, and how to keep it."""
+    recorded = record.settings if record else {}
     if _POLICY in earlier:
         yield "the policy file", "add its roles to each member's policy.toml"
-    if record := source.record:
-        plugins = [name for name in earlier if name not in (BACKUP, BACKUP_KEY)]
-        yield from _plugins(record, plugins, selected, config)
+    if tasks := terms.get("tasks", "").replace("'", ""):
+        yield f"the tasks ({tasks})", f"set tasks in each {CONFIG_FILE}"
     retention = terms.get("auto_compaction_retention", "").strip("'")
-    if (retention or (record and "auto_compaction_retention" in record.settings)) and retention != "24h":
+    if (retention or "auto_compaction_retention" in recorded) and retention != "24h":
         what = f"the history retention ({retention})" if retention else "the history retention"
         yield what, f"change auto-compaction-retention in each {CONFIG_FILE}"
-    if quota := terms.get("quota_backend_bytes") or (record and record.settings.get("quota_backend_bytes")):
+    if quota := terms.get("quota_backend_bytes") or recorded.get("quota_backend_bytes"):
         yield f"the quota ({quota})", f"set quota-backend-bytes in each {CONFIG_FILE}"
+    for name in _other_settings(recorded, terms, config):
+        yield f"the setting {name}", f"set it in each {CONFIG_FILE}"
 
 
-def _plugins(record: Record, earlier: list[str], selected: list[str], config: NodeConfig) -> Iterator[tuple[str, str]]:
-    """Yield omitted plugins with their remedies. A flag lists all plugins of its kind: only its last occurrence counts."""
-    replaceable = omitted(earlier, selected, [name for name in selected if name not in _ALWAYS])
-    for name in (each for each in earlier if each not in selected):
-        setting, plugin = selection_of(name)
-        flag, recorded = f"--{setting.replace('_', '-')}", record.listed(setting)
-        given = [each for each in listed(getattr(config, setting)) if f"{setting}={name_of(each)}" in selected]
-        names = ",".join(dict.fromkeys([*recorded, *map(name_of, given), *["audit"] * (name == AUDIT_LOG)]))
-        if name == AUDIT_LOG:  # each member needs a file of its own
-            yield "the audit log", _again(flag, names, "--plugin-option", f"observer.audit.file={CONFIG_DIR}/audit.log")
-        elif plugin in recorded:
-            options = record.settings.get("plugin_options", {}).get(table_of(name), {})
-            yield name, _again(flag, names, *_option_flags(table_of(name), options))
-        elif name in replaceable:  # a Python object, a file, or a plugin with a secret
-            yield name, f"{_AGAIN} with its name or .py file in {flag}, and any --plugin-option"
+def _other_settings(recorded: Mapping[str, Any], terms: Mapping[str, str], config: NodeConfig) -> list[str]:
+    """The terms have the settings that are not defaults, but only a shared store has terms."""
+    names = [name for name in terms if name.isidentifier() or name.startswith(_BACKUP_TIMES)]
+    names += [name for name in recorded if name != "plugin_options"]
+    others = [name for name in dict.fromkeys(names) if name not in _NOT_OTHER]
+    return [name for name in others if name not in recorded or recorded[name] != _recordable(config, name)]
+
+
+def _recordable(config: NodeConfig, name: str) -> Any:
+    value = getattr(config, name)
+    return value if isinstance(value, int) else ",".join(map(name_of, listed(value)))
 
 
 def _option_flags(table: str, options: Mapping[str, Any]) -> Iterator[str]:
@@ -112,10 +215,6 @@ def _toml(value: Any) -> str:
     if isinstance(value, list):
         return f"[{', '.join(map(_toml, value))}]"
     return str(tomlkit.item(value).as_string())
-
-
-def _again(*flags: str) -> str:
-    return f"{_AGAIN} with {shlex.join(flags)}"
 
 
 def _terms(path: Path) -> Mapping[str, str]:

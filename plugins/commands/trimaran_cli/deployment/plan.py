@@ -61,7 +61,7 @@ class Composition:
     `files` are the plugins' files for each member's folder, by name. `needs_backup_key`: a third party's wrapper may encrypt.
     """
 
-    backup_url: str
+    backup_url: str | None
     transport: TransportPlugin | None
     settings: Mapping[str, Any]
     plugin_options: Mapping[str, Mapping[str, Any]]

@@ -47,9 +47,11 @@ from trimaran_cli.deployment.seeding import Restore, Source, log_flags
 from trimaran_cli.into_log import target_directory
 from trimaran_cli.values import PluginOption, TimeType, UserPath
 from trimaran_settings.config_file import REMOVAL_MARK, RESTORE_MARK
+from trimaran_settings.plugin_files import loader_for
 from trimaran_settings.plugin_options import with_order_options
 from trimaran_support.times import format_time
 from trimaran_tools.ownership import keeping_owner
+from trimaran_tools.plaintext import require_encrypted
 from trimaran_tools.restore import Restored
 from trimaran_tools.snapshot_file import RestoreError, keyring_of
 
@@ -74,6 +76,7 @@ _STAGING: Final = ".restoring"
     show_default="the cluster's, except for a snapshot file",
     help="Key file of an encrypted --from.",
 )
+@click.option("--plaintext", is_flag=True, help="Restore an encrypted --from even if the cluster is not encrypted.")
 @click.option(
     "--bump-revision",
     type=click.IntRange(min=0),
@@ -94,6 +97,7 @@ def restore(
     to_rev: int | None,
     source: str | None,
     encryption_key_file: Path | None,
+    plaintext: bool,
     bump_revision: int,
     order_option: Sequence[tuple[str, Any]],
     dry_run: bool,
@@ -114,8 +118,12 @@ def restore(
             target = Target(to_rev, None if to is None else int(to))
             if source and (Path(source).is_file() or is_used(Path(source))):
                 state = _single_state(Path(source), target, members, encryption_key_file)
+                if not plaintext and state.is_encrypted():
+                    _require_encrypted(members, source)
                 fill = stack.enter_context(state.opened(bump_revision))
             else:
+                if encryption_key_file and not plaintext:
+                    _require_encrypted(members, source or "the backup")
                 catalog = _only_catalog(members[0], source)
                 point = f"revision {to_rev}" if to_rev else "the latest" if to is None else format_time(int(to))
                 click.echo(f"The point to restore is {point}.")
@@ -163,6 +171,12 @@ def _require_stopped(members: Sequence[MemberFolder]) -> None:
         )
 
 
+def _require_encrypted(members: Sequence[MemberFolder], source: str) -> None:
+    advice = "create an encrypted cluster with `trimaran cluster init`, or pass --plaintext"
+    for config in (each.loaded_config for each in members):
+        require_encrypted(config, loader_for(config), source, advice)
+
+
 def _only_catalog(member: MemberFolder, source: str | None) -> Catalog:
     """The folder to restore. Several are refused: the newest may be that of a cluster that has started empty."""
     if not (source := source or member.values["backup_url"]):
@@ -193,8 +207,6 @@ def _single_state(path: Path, target: Target, members: Sequence[MemberFolder], k
     if any(path.resolve().is_relative_to(each.folder / _STAGING) for each in members):
         raise RestoreError(f"first move {path} out of {_STAGING}, which this command deletes")
     if path.is_dir() and "encrypted" in read_format(path).get("wrappers", "").split(","):
-        if "encrypted" not in members[0].config.wrappers:
-            raise RestoreError(f"{path} is encrypted, but this cluster is not: use `trimaran cluster init --from`")
         key_file = key_file or _key_file(members[0].config, "wrapper.encrypted")
     return Source(path, members[0].folder / key_file if key_file else None, members[0].loaded_config, {})
 

@@ -5,6 +5,7 @@ Invariants: the source is only read. Each member's file is marked, so that it ca
 
 from __future__ import annotations
 
+import shlex
 import shutil
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -16,29 +17,22 @@ from typing import Any, Final
 import click
 import trio
 
-from trimaran.api.errors import ApiError
 from trimaran.disk.datadir import LOCK, is_used, read_format
 from trimaran.hooks.loader import PluginError
-from trimaran.node import NodeConfig
+from trimaran.node import NodeConfig, encrypting_wrappers
 from trimaran_cli.deployment.changes import write_all
 from trimaran_cli.deployment.directory import INCOMPLETE, writing_files
 from trimaran_cli.deployment.existing import MemberFolder
 from trimaran_cli.deployment.plan import CONFIG_FILE, Member
 from trimaran_cli.into_log import target_directory
 from trimaran_client.file_locks import is_locked
-from trimaran_client.recipes.snapshot import SnapshotIncomplete, save_snapshot
-from trimaran_client.remote.connecting import connect
-from trimaran_encrypted import Keyring
-from trimaran_encrypted.cipher import new_key
-from trimaran_encrypted.files import StreamEncoder
-from trimaran_encrypted.key_file import KeyFile, write_key_file
 from trimaran_settings.config_file import INIT_MARK
 from trimaran_settings.plugin_files import loader_for
 from trimaran_settings.plugin_options import PluginOptions, overlaid
 from trimaran_settings.record import read_record
-from trimaran_support.temporary import temporary_folder
+from trimaran_tools.aging import aged
 from trimaran_tools.closed_store import read_closed_store
-from trimaran_tools.restore import Restored, StateSource, aged, restore_state, snapshot_source
+from trimaran_tools.restore import Restored, StateSource, restore_state, snapshot_source
 from trimaran_tools.snapshot_file import RestoreError, check_kind, keyring_of
 
 _ENCRYPTED: Final = "wrapper.encrypted"
@@ -47,7 +41,7 @@ Restore = Callable[[NodeConfig], Restored]
 
 
 class Source:
-    """A data directory or a snapshot file. Raises RestoreError, StartupError, OSError.
+    """A closed data directory or a snapshot file. Raises RestoreError, StartupError, OSError.
 
     Its plugins must be installed, or be among the files of `target`. Each has the options that the source has recorded, or
     else those of `target`; `options` override them.
@@ -57,8 +51,12 @@ class Source:
         self.path, self._plugins = path.resolve(), loader_for(target)
         if path.is_dir() and not is_used(path):
             raise RestoreError(f"{path} has no store: pass a data directory or a snapshot file")
+        if path.is_dir():
+            _require_closed(path)
         record, stored = (read_record(path), read_format(path)) if path.is_dir() else (None, {})
         self.record = record
+        #: The backend of the state; empty for a snapshot.
+        self.storage = stored.get("state", "")
         #: The wrappers that change what the source stores.
         self.wrappers = tuple(filter(None, stored.get("wrappers", "").split(",")))
         tables = [f"storage.{stored.get(role)}" for role in ("state", "log")]
@@ -74,6 +72,18 @@ class Source:
         if self.keys is None and "encrypted" in self.wrappers:
             raise RestoreError(f"{path} is encrypted: pass its --encryption-key-file")
 
+    def require_outside(self, directory: Path) -> None:
+        if directory.resolve().is_relative_to(self.path):
+            raise RestoreError(f"it is inside {self.path}, which must not change")
+
+    def is_encrypted(self) -> bool:
+        if self.keys is not None:
+            return True
+        if not self.wrappers:
+            return False
+        self._require_plugins()
+        return bool(encrypting_wrappers(NodeConfig(wrappers=self.wrappers), self._plugins))
+
     @contextmanager
     def opened(self, bump_revision: int = 0, *, ages_ttls: bool = False) -> Iterator[Restore]:
         with self._state() as state:
@@ -85,12 +95,6 @@ class Source:
         if not self.path.is_dir():
             check_kind(self.path, self.keys)
             yield snapshot_source(self.path, self.keys)
-        elif is_locked(self.path / LOCK):
-            with temporary_folder() as folder:
-                keys = self.keys or (_temporary_keys(folder / "key") if self.wrappers else None)
-                trio.run(self._save, folder / "snapshot.db", keys)
-                click.echo(f"Warning: {self.path} is open. Its writes from now on are not copied.", err=True)
-                yield snapshot_source(folder / "snapshot.db", keys)
         else:
             self._require_plugins()
             with read_closed_store(self.path, self._options, self._plugins) as read:
@@ -104,29 +108,20 @@ class Source:
             for name in self.wrappers:
                 self._plugins.wrapper(name)
         except PluginError as error:
-            raise RestoreError(
-                f"{error}. If the cluster does not use that file, run this while the store is open, or use a snapshot"
-            ) from error
-
-    async def _save(self, file: Path, keys: Keyring | None) -> None:
-        encoder = None if keys is None else StreamEncoder(keys.active())
-        try:
-            async with connect(str(self.path)) as client:
-                await save_snapshot(client, file, encoder=encoder)
-        except (ApiError, SnapshotIncomplete) as error:
-            raise RestoreError(f"{self.path} is open, and its snapshot failed ({error}): close it first") from error
+            raise RestoreError(f"{error}. If the cluster does not use that file, use a snapshot") from error
 
 
-def _temporary_keys(path: Path) -> Keyring | None:
-    """Create a temporary key for the snapshot of a store that a third party's wrapper may encrypt."""
-    write_key_file(path, KeyFile(key := new_key(), (key,)))
-    return keyring_of(path)
+def _require_closed(path: Path) -> None:
+    if is_locked(path / LOCK):
+        save = shlex.join(["trimaran", "--endpoints", str(path.absolute()), "snapshot", "save", "snapshot.db"])
+        raise RestoreError(
+            f"{path} is open, so its later writes would be lost: stop its programs first. "
+            f"To copy it as it is now, run `{save}`, and pass --from snapshot.db"
+        )
 
 
 def write_seeded(directory: Path, files: Mapping[Path, str], members: Sequence[Member], source: Source) -> None:
     """Like `write_files`. If the data cannot be copied, the files are removed again."""
-    if directory.resolve().is_relative_to(source.path):
-        raise RestoreError(f"it is inside {source.path}, which must not change")
     marked = {path: f"{INIT_MARK} = true\n{text}" for path, text in files.items() if path.name == CONFIG_FILE}
     with source.opened(ages_ttls=True) as restore, writing_files(directory, {**files, **marked}):
         try:

@@ -26,11 +26,11 @@ import anyio.to_thread
 from trimaran.api import errors
 from trimaran.failures import failures_of
 from trimaran.hooks.loader import Plugins
-from trimaran.node import NodeConfig, checked_initial_cluster
+from trimaran.node import NodeConfig, checked_initial_cluster, encrypting_wrappers
 from trimaran_cli.migration.cutover import Follower, MigrationProgress
 from trimaran_cli.migration.fence import MigrationFailed, WriteFreeze, check_no_fence
 from trimaran_client.client import Client
-from trimaran_client.recipes.snapshot import save_snapshot
+from trimaran_client.recipes.snapshot import PlaintextRefused, require_unencrypted, save_snapshot
 from trimaran_client.requests import Get
 from trimaran_client.values import Event, EventKind, StoreReplaced, WatchCompacted
 from trimaran_client.watching import Watch
@@ -78,6 +78,7 @@ async def migrate(
     endpoint: str | None = None,
     progress: MigrationProgress | None = None,
     plugins: Plugins | None = None,
+    plaintext: bool = False,
     **settings: Unpack[NodeSettings],
 ) -> Migrated:
     """Create `data_dir` from a running store, with all uncompacted revisions, leases, users, roles and alarms.
@@ -87,11 +88,15 @@ async def migrate(
     snapshot and the hash, by default the first one. With auth enabled, the client must be root. Raises MigrationFailed,
     RestoreError, StorageError, PluginError, ConfigError, ApiError, OSError, or the errors of `stop_writes`. After an
     error or a cancellation, there is no directory, and a fence set by this function is removed.
+
+    An encrypted source needs a wrapper that encrypts the new directory, or `plaintext=True`.
     """
     config = make_config(settings)
     await checked_initial_cluster(config)
     if endpoint is None and source.backend.endpoints:
         endpoint = source.backend.endpoints[0]
+    if not plaintext and not encrypting_wrappers(config, plugins or Plugins()):
+        await _require_plain_source(source, endpoint)
     new = await _in_thread(NewDirectory, config.data_dir, "migrate", config.wal_dir)
     try:
         moving = _Migration(source, endpoint, progress or MigrationProgress(), plugins or Plugins())
@@ -108,6 +113,16 @@ async def migrate(
     finally:
         with anyio.CancelScope(shield=True):
             await _in_thread(new.close)
+
+
+async def _require_plain_source(source: Client, endpoint: str | None) -> None:
+    try:
+        await require_unencrypted(source, endpoint)
+    except PlaintextRefused as error:
+        raise MigrationFailed(
+            f"{error.reason}, but its data would be stored in clear text: pass --wrappers encrypted "
+            "--plugin-option wrapper.encrypted.key_file=FILE, or --plaintext"
+        ) from error
 
 
 def _inconsistent(error: CatchUpError) -> MigrationFailed:
@@ -168,8 +183,14 @@ class _Migration:
         # A wrapper may be there to keep plaintext off this disk, so the file gets a key that exists only in memory.
         key = new_key() if config.wrappers else None
         encoder = None if key is None else StreamEncoder(key)
+        # `migrate` has already refused clear text that nobody asked for.
         await save_snapshot(
-            self._source, saved, endpoint=self._endpoint, progress=self._progress.snapshot, encoder=encoder
+            self._source,
+            saved,
+            endpoint=self._endpoint,
+            progress=self._progress.snapshot,
+            encoder=encoder,
+            plaintext=True,
         )
         self._progress.stage = "restore"
         with anyio.CancelScope(

@@ -77,7 +77,8 @@ class KeyService:
         self._job = DONE if failure is None else f"failed: {failure}"
 
     def _report(self) -> KeyReport:
-        return (KeyReport() if self._keys is None else self._keys.report())._replace(job=self._job)
+        report = KeyReport() if self._keys is None else self._keys.report()
+        return report._replace(job=self._job, encrypts=self._port.wrappers.encrypts)
 
     # Between members. Each side of a call gets the other's report.
 

@@ -33,6 +33,7 @@ from trimaran_client.recipes import (
     snapshot_status,
 )
 from trimaran_client.recipes import snapshot as recipe
+from trimaran_support.key_report import STATUS_PATH, KeyReport
 
 pytestmark = pytest.mark.anyio
 
@@ -49,6 +50,10 @@ class Replayed:
     def using(self, options: CallOptions) -> Replayed:
         self.options = options
         return self
+
+    async def call(self, path: str, request: bytes, *, endpoint: str | None = None) -> bytes:
+        assert path == STATUS_PATH
+        return KeyReport().encode()
 
     async def stream(self, path: str, request: bytes, *, endpoint: str | None = None) -> ResponseStream:
         assert (path, endpoint) == ("/etcdserverpb.Maintenance/Snapshot", None)

@@ -13,7 +13,7 @@ from trimaran import open_node_blocking
 def test_only_the_certificates_near_their_end_are_logged(tmp_path, monkeypatch, caplog):
     monkeypatch.setattr("trimaran_cli.deployment.certificates.CERTIFICATE_DAYS", 0.1)
     monkeypatch.setattr("trimaran_diagnostics.expiry.CHECK_S", 0.1)
-    cli("cluster", "init", tmp_path / "prod", "--hosts", "127.0.0.1", "--port", free_ports(2))
+    cli("cluster", "init", tmp_path / "prod", "--no-backup", "--hosts", "127.0.0.1", "--port", free_ports(2))
     with open_node_blocking(config_file=tmp_path / "prod/hosts/m1/member.toml"):
         until(lambda: "certificate_expiring" in caplog.text)
     warnings = " ".join(each for each in caplog.messages if "certificate_expiring" in each)

@@ -197,7 +197,7 @@ def test_plain_deployment_is_encrypted_by_snapshot_or_migration(tmp_path, key_fi
     damaged = bytearray(file.read_bytes())
     damaged[200] ^= 1
     file.write_bytes(damaged)
-    refused = cli("snapshot", "restore", file, "--data-dir", target / "bad", *with_key, exit_code=1)
+    refused = cli("snapshot", "restore", file, "--data-dir", target / "bad", *with_key, *flags(key_file), exit_code=1)
     assert "failed authentication" in refused.stderr
     assert not (target / "bad").exists()
 

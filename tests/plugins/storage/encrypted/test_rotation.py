@@ -9,7 +9,7 @@ from contextlib import ExitStack
 import pytest
 
 import trimaran
-from tests.plugins.storage.encrypted.keys import SECRET, activate_new_key, add_key, cli, encrypted, flags
+from tests.plugins.storage.encrypted.keys import SECRET, activate_new_key, add_key, cli, encrypted
 from tests.servers import REPOSITORY, child_environment, free_port
 from tests.system.cluster.harness import wait_for
 from trimaran.hooks.storage import StorageForeignError
@@ -233,18 +233,6 @@ def test_only_administrators_see_the_keys(members, key_file):
     words = ("encryption", "reencrypt", "--endpoints", server.client_urls[0], "--user")
     assert "permission denied" in cli(*words, "app:password", exit_code=1).stderr
     cli(*words, "root:password")
-
-
-def test_plain_snapshot_of_an_encrypted_member_causes_a_warning(members, key_file, tmp_path):
-    save = ("snapshot", "save", tmp_path / "backup.db", "--endpoints")
-    endpoint = members.open("server", **encrypted(key_file)).client_urls[0]
-    assert "this snapshot is not" in cli(*save, endpoint).stderr
-    assert not cli(*save, endpoint, "--encryption-key-file", key_file).stderr
-    restore = ("snapshot", "restore", tmp_path / "backup.db", "--encryption-key-file", key_file, "--data-dir")
-    assert "the restored data is not" in cli(*restore, tmp_path / "plain").stderr
-    assert not cli(*restore, tmp_path / "encrypted", *flags(key_file)).stderr
-    with trimaran.open_node_blocking(storage="memory", **CLIENTS) as plain:
-        assert not cli(*save, plain.client_urls[0]).stderr
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])

@@ -165,7 +165,9 @@ def test_format_of_a_source_cannot_name_code(line):
     open_node_blocking(data_dir="data").close()
     write("evil.py", EVIL)
     write("data/format", f"{Path('data/format').read_text()}{line}\n")
-    assert "plugin is called" in cli("cluster", "init", "prod", "--hosts", "a.example", "--from", "data", code=1)
+    assert "plugin is called" in cli(
+        "cluster", "init", "prod", "--no-backup", "--hosts", "a.example", "--from", "data", code=1
+    )
     assert not Path("ran").exists()
     assert not list(Path("prod").glob("*"))
 
@@ -227,7 +229,18 @@ def test_reference_in_a_flag_replaces_that_in_the_file(monkeypatch):
     "command",
     [
         ["config", "show", "--admission", "limits,check.py", "--admission=check.py"],
-        ["cluster", "init", "prod", "--hosts", "a.example", "--admission", "limits", "--admission", "check.py"],
+        [
+            "cluster",
+            "init",
+            "prod",
+            "--no-backup",
+            "--hosts",
+            "a.example",
+            "--admission",
+            "limits",
+            "--admission",
+            "check.py",
+        ],
     ],
 )
 def test_repeated_flag_warns_of_each_plugin_that_it_drops(command):

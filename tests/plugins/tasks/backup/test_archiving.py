@@ -294,7 +294,7 @@ def test_archive_of_an_encrypted_store_is_encrypted_and_follows_a_rotation(tmp_p
     cli("encryption", "remove-key", backup_key, old)
     unverified = cli("backup", "status", url, "--verify", "--encryption-key-file", backup_key, exit_code=1)
     assert unverified.stderr.count(old) == 1
-    assert restored(url, tmp_path / "restored", "--encryption-key-file", backup_key) == state
+    assert restored(url, tmp_path / "restored", "--encryption-key-file", backup_key, "--plaintext") == state
 
 
 def test_archive_continues_when_auth_is_enabled(tmp_path, url):

@@ -44,7 +44,7 @@ def test_commands_use_a_closed_store_without_its_tasks_and_leave_its_settings(tm
     with guest(data) as client:
         assert [client.increment("k") for _ in range(3)] == [2, 3, 4]
     assert command(data, f"get k --rev {revision}") == "k\n1\n"
-    command(data, "snapshot save saved.db")
+    command(data, "snapshot save saved.db --plaintext")
     assert (others(), has_host(data)) == (before, False)
 
 

@@ -161,7 +161,7 @@ def test_commands_reach_an_encrypted_store_by_its_directory(tmp_path):
         assert output("get k") == "k\nv\n"
         assert "1 member" in output("top --once --interval 100ms")
         assert "unreachable" not in output("doctor")
-        output("snapshot save saved.db")
+        output("snapshot save saved.db --plaintext")
         output("snapshot status saved.db")
         with start("watch k --rev 1") as watch:
             lines = [watch.stdout.readline() for _ in range(3)]

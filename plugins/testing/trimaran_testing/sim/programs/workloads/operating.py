@@ -30,7 +30,9 @@ async def operate(program: Program) -> None:
         "leases": client.leases,
         "count": partial(client.get_prefix, PREFIX, count_only=True),
         "history": partial(within, program.timeout_s, read_history),
-        "snapshot": partial(within, program.timeout_s, lambda: stream_snapshot(client, discard, SnapshotProgress())),
+        "snapshot": partial(
+            within, program.timeout_s, lambda: stream_snapshot(client, discard, SnapshotProgress(), plaintext=True)
+        ),
     }
     while await program.continues():
         await program.attempt(*program.random.choice(list(calls.items())), expected=(SnapshotIncomplete, TimeoutError))
