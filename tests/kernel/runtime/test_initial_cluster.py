@@ -18,7 +18,7 @@ from trimaran_tools.restore import restore_snapshot
 
 HOSTS = {"a.test": ["10.0.0.1", "10.0.1.1"], "b.test": ["10.0.0.2"]}
 STALE = [
-    ({"initial_cluster": "a=http://a.test:1"}, "--initial-cluster names a, but not this member, --name default"),
+    ({"initial_cluster": "a=http://localhost:2380"}, "--initial-cluster names a, but not this member, --name default"),
     ({"initial_cluster": "default=http://a.test:1", "initial_advertise_peer_urls": ["http://b.test:1"]}, "must match"),
 ]
 

@@ -5,7 +5,7 @@ import shutil
 import pytest
 
 from tests.servers import free_port, running, trimaran
-from tests.system.cluster.harness import cluster_of, events, wait_for
+from tests.system.cluster.harness import cluster_of, events
 from tests.system.cluster.history import eventually
 from trimaran import connect_blocking
 from trimaran.runtime.storage.repair_files import REQUESTED, mark_repairing
@@ -87,14 +87,3 @@ def test_member_behind_a_proxy_is_not_taken_for_a_copy():
         assert f"{FORCE} is refused" in cluster.members["m1"].log_text
         cluster.start(["m1"])
         assert len(cluster.client("m1").members()) == 3
-
-
-def test_lone_member_warns_that_it_ignores_the_listed_members(tmp_path):
-    own, other = (f"http://127.0.0.1:{free_port()}" for _ in range(2))
-    flags = ["--name=a", f"--listen-peer-urls={own}", f"--initial-advertise-peer-urls={own}"]
-    with running(trimaran(tmp_path, *flags)) as server:
-        server.stop()
-        assert "initial_cluster_ignored" not in server.log_path.read_text()
-        server.command.append(f"--initial-cluster=a={own},b={other}")
-        server.start()
-        wait_for("the warning", lambda: "initial_cluster_ignored" in server.log_path.read_text())

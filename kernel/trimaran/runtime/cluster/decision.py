@@ -8,7 +8,7 @@ start.py gathers the facts, calls `decide`, and carries out the step. Three step
 
 The others end the start, unless they find the state DAMAGED:
 
-    SERVE      continue with its own data
+    SERVE      continue with its own data, unless lone_member.py refuses
     BOOTSTRAP  found a new cluster with the members in --initial-cluster
     JOIN       take the place that `member add` has made
     ASK        --initial-cluster-state auto: ask the others whether to bootstrap or join, and discard a removed member's data

@@ -1,4 +1,4 @@
-"""Checks `--initial-cluster` for a start without data. A member with data ignores the setting, which may be stale.
+"""Checks `--initial-cluster` for a start without data. With data, it may be stale, and only lone_member.py checks it.
 
 Two peer URLs are the same if they differ only in hosts that resolve to a common address.
 Source: etcd server/config/config.go advertiseMatchesCluster, pkg/netutil URLStringsEqual (behaviour).

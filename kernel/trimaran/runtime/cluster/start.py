@@ -18,7 +18,7 @@ from trimaran.hooks.order import ConsensusOptions
 from trimaran.hooks.storage import LogContents, StateStore, StorageCorruptError, StorageError, StorageForeignError
 from trimaran.member.member import Member
 from trimaran.member.parts.replication import Replication
-from trimaran.order import Consensus, EntryKind, Order
+from trimaran.order import Consensus, Order
 from trimaran.runtime.base.config import NEW, ConfigError, NodeConfig
 from trimaran.runtime.cluster.decision import File, Listing, Mark, Refusal, Step, decide
 from trimaran.runtime.cluster.engine import EngineOwner, Resources
@@ -26,6 +26,7 @@ from trimaran.runtime.cluster.exchange import Exchange
 from trimaran.runtime.cluster.findings import Findings
 from trimaran.runtime.cluster.initial_cluster import checked_initial_cluster
 from trimaran.runtime.cluster.join import Place, ask_each_member, find_place, missing_data
+from trimaran.runtime.cluster.lone_member import check_listed_members
 from trimaran.runtime.cluster.new_cluster import force
 from trimaran.runtime.cluster.repair import end_repair, load_log, mismatch, read_log
 from trimaran.runtime.links.peers import Peers
@@ -103,6 +104,7 @@ class ConsensusEngine:
             place, contents = await self.ask_for_place(resources, contents, was_removed=was_removed)
         machine = machine or await load_machine(stores, log)
         if step is Step.SERVE:
+            await check_listed_members(resources, contents, machine)
             own_id = found.own.member
             contents = await stores.log_worker.run(partial(settle, stores, contents, machine))
             recorded = getattr(machine.members.get(own_id), "incarnation", 0)
@@ -125,8 +127,6 @@ class ConsensusEngine:
             contents = await force(resources, contents, machine, own_id)
             identity = Identity(own_id, machine.members.cluster_id)
             _remember(stores, identity, peers.incarnation)  # clears a mark of removal
-        elif step is Step.SERVE:
-            _warn_if_ignored(config, machine, contents, log)
         if machine.conf_state.members() == (own_id,):
             contents = await _truncate_applied(contents, machine, stores)
         self._consensus = _open_consensus(resources, own_id, contents, machine)
@@ -163,18 +163,6 @@ class ConsensusEngine:
         worker = resources.stores.snapshot_worker
         self._exchange = Exchange(node, self._consensus, resources.peers, store_work, worker, resources.send_state)
         return self._exchange
-
-
-def _warn_if_ignored(config: NodeConfig, machine: Machine, contents: LogContents, log: Logger) -> None:
-    """Warn if --initial-cluster lists peers of a lone member, unless it has removed others or is adding one."""
-    is_changing = any(each.kind is EntryKind.CONFIG for each in contents.entries)
-    listed = config.initial_peer_urls()
-    if len(machine.members) == 1 < len(listed) and not (machine.members.removed() or is_changing):
-        log.warning(
-            "initial_cluster_ignored",
-            reason=f"--initial-cluster lists {', '.join(listed)}, but this member's data is that of a cluster of one",
-            next_step="keep one member's data, and add the others to it with empty directories (docs/clusters.md)",
-        )
 
 
 def _open_consensus(resources: Resources, own_id: int, contents: LogContents, machine: Machine) -> Consensus:
