@@ -46,7 +46,7 @@ from trimaran_host.shared.terms import StoreConflictError, Terms
 from trimaran_host.sharing import IDLE_POLL_S, POLL_S, RETRY_S, sharing, wait_for_lock
 from trimaran_host.starting.logs import node_logger
 from trimaran_host.starting.program import run_node
-from trimaran_host.starting.sequence import has_other_members, is_alone, may_have_peers, not_protecting
+from trimaran_host.starting.sequence import has_other_members, is_alone, may_have_peers, optional_observers
 from trimaran_host.succession import succeed
 from trimaran_settings.keywords import Resolved, resolve
 from trimaran_settings.model import LOG_LEVELS
@@ -194,7 +194,7 @@ class _Host:
             gc.freeze()
             write_failure(self.lock, "")
             with suppress(OSError):  # on failure, no protection is waived
-                run.waive(terms, not_protecting(node, resolved.config))
+                run.waive(terms, optional_observers(node))
             shared = sharing(node, run, self.lock, is_programs_own=True, on_departure=lambda: launcher.upload_now())
             async with shared as frontend:
                 frontend.on_program_disconnect, self._pause_s_max = self._disconnected.set, IDLE_POLL_S

@@ -1,11 +1,12 @@
 """The settings of a host for commands (trimaran_host/shared/guest.py): the program's storage, limits and checks.
 
 It has no listener, runs no task, and raises the cluster version no further than the floor.
-A check that it cannot load fails closed.
+A check that it cannot load fails closed, and so does the backup.
 """
 
 from __future__ import annotations
 
+import re
 from dataclasses import replace
 from typing import Final
 
@@ -17,12 +18,13 @@ from trimaran.runtime.storage.repair_files import read_peers
 from trimaran_host.shared.releases import series
 from trimaran_host.shared.run_directory import RunDirectory
 from trimaran_settings.keywords import Resolved, resolve
-from trimaran_settings.protections import named, table_of
+from trimaran_settings.protections import BACKUP, named, table_of
 from trimaran_settings.record import FILE, Record, read_record, without
 
 _REQUIRED: Final = ("storage", "log_storage", "wrappers", "authorization")
 #: A host of an earlier release leaves the record as it is.
 _RECORDED_SINCE: Final = [0, 6]
+_CHANGES_USERS: Final = re.compile(r"\.Auth/(Auth(Enable|Disable)|(User|Role)(Add|Delete|Change|Grant|Revoke))")
 _ADVICE: Final = "run the command while the store's program has it open with open_store"
 
 
@@ -47,7 +49,11 @@ def guest_settings(run: RunDirectory) -> Resolved:
     record = without(record, missing)
     keywords = {"storage": stored.get("state"), "log_storage": stored.get("log"), **record.settings}
     resolved = resolve(keywords | {"data_dir": run.data_dir, "log_level": "info"}, may_name_code=False)
-    checks = [closed_store] if is_unchecked else []
+    checks = []
+    if is_unchecked:
+        checks.append(closed_store)
+    if BACKUP in record.protections:
+        checks.append(backup_not_running)
     config = replace(
         resolved.config,
         admission=(*resolved.config.admission, *checks),
@@ -74,6 +80,25 @@ def closed_store(request: Request) -> str | None:
     if request.puts or request.deletes or request.rpc.endswith(("/LeaseRevoke", "/Compact")):
         return f"the store is closed, and only its program can check this write: {_ADVICE}"
     return None
+
+
+def backup_not_running(request: Request) -> str | None:
+    """Refuse writes that the backup would lack. A command never runs it, because the directory may be a copy.
+
+    Locks are allowed, as a restore has no use for them. They are released by revoking their leases.
+    """
+    if request.rpc.endswith("/LeaseRevoke"):
+        lease = int((request.details or {})["ID"])
+        changes_data = not all(_is_lock(each.start, lease) for each in request.deletes)
+    else:
+        changes_data = bool(request.deletes) or not all(_is_lock(each.key, each.lease) for each in request.puts)
+    if changes_data or _CHANGES_USERS.search(request.rpc):
+        return f"the store is closed, so its backup would lack this write: {_ADVICE}"
+    return None
+
+
+def _is_lock(key: bytes, lease: int) -> bool:
+    return lease != 0 and key.endswith(b"/%x" % lease)
 
 
 def _record(run: RunDirectory) -> Record:

@@ -15,7 +15,7 @@ from typing import Final
 import trio
 
 from trimaran.hooks.loader import Plugins
-from trimaran.node import check_plugins
+from trimaran.node import ConfigError, check_plugins
 from trimaran_host.ports import check_new_ports
 from trimaran_host.shared.decision import Role, Step
 from trimaran_host.shared.differences import differences
@@ -24,6 +24,7 @@ from trimaran_host.shared.run_directory import RunDirectory
 from trimaran_host.shared.terms import Terms
 from trimaran_host.sharing import POLL_S
 from trimaran_host.starting.logs import node_logger
+from trimaran_host.starting.refusals import require_recorded
 from trimaran_host.starting.sequence import backup_start
 from trimaran_settings.keywords import Resolved
 from trimaran_settings.preflight import are_required
@@ -51,10 +52,11 @@ async def _check(run: RunDirectory, running: Terms, own: Terms, resolved: Resolv
     check_options(config, plugins)
     installed = [each for each in config.observers if isinstance(each, str)]
     await check_plugins(replace(config, observers=installed), plugins, log)
+    await require_recorded(config, plugins, log)
     if backup := backup_start(config, plugins, log):
         await backup.check()
     if os.path.isabs(audit := config.plugin_options.get("observer.audit", {}).get("file", "")):
-        os.close(os.open(audit, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_NONBLOCK, 0o600))
+        _check_audit_log(audit)
     check_new_ports(run, config)
     # Only an open observer says whether it is required. It is opened beside the old host only if the answer matters.
     waived = run.observe().waived
@@ -63,3 +65,10 @@ async def _check(run: RunDirectory, running: Terms, own: Terms, resolved: Resolv
     if own.standing(running, waived) is not own.standing(running, waived | {(own.digest, name) for name in new}):
         flags = await are_required(list(new.values()), config, plugins, log)
         run.waive(own, [name for name, is_required in zip(new, flags, strict=True) if not is_required])
+
+
+def _check_audit_log(path: str) -> None:
+    try:
+        os.close(os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_NONBLOCK, 0o600))
+    except OSError as error:
+        raise ConfigError(f"{AUDIT_LOG} cannot be opened: {error}") from error

@@ -21,8 +21,8 @@ from trimaran_settings.protections import BACKUP, BACKUP_KEY
 def forget(data_dir: Path, names: tuple[str, ...]) -> None:
     """Remove protections from the record of the embedded or shared store in DATA_DIR.
 
-    A store remembers its backup, checks, audit log and access control, so that a process cannot drop them by mistake.
-    The warning about an omitted one has the name to give here, such as audit_log or admission=limits.
+    A store remembers its backup, checks, audit log, access control, quota and retention, and does not start without them.
+    Its refusal has the name to give here, such as audit_log or admission=limits.
     A running host keeps the protection until the processes that pass it have left.
     """
     run = RunDirectory(data_dir)
@@ -31,7 +31,7 @@ def forget(data_dir: Path, names: tuple[str, ...]) -> None:
             raise click.ClickException(f"{data_dir} is not a store's data directory")
         facts = run.observe()
         running = facts.terms.protections() if facts.terms and facts.clients else []
-        known = list(dict.fromkeys([*record.read_protections(data_dir), *running]))
+        known = list(dict.fromkeys([*record.read_protections(data_dir), *record.read_required(data_dir), *running]))
         if unknown := [name for name in names if name not in known]:
             listed = f"it has {', '.join(known)}" if known else "it has none"
             raise click.ClickException(f"{data_dir} has no protection {unknown[0]}; {listed}")

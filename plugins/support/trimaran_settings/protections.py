@@ -15,6 +15,11 @@ from typing import Any, Final
 AUDIT_LOG: Final = "audit_log"
 BACKUP: Final = "backup_url"
 BACKUP_KEY: Final = "backup_key_file"
+QUOTA: Final = "quota_backend_bytes"
+RETENTION: Final = "auto_compaction_retention"
+WHEN_FULL: Final = "auto_compact_when_full"
+#: A store also requires these once it has had them, with any value. The last counts only if it is false.
+LIMITS: Final = (QUOTA, RETENTION, WHEN_FULL)
 #: The keywords that select protecting plugins, and the kinds of those plugins.
 SETTINGS: Final = {
     "authorization": "authorizer",

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import json
 import os
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from copy import deepcopy
 from pathlib import Path
@@ -26,7 +26,7 @@ from trimaran_settings.declared import DeclaredOptions
 from trimaran_settings.model import PLUGIN_KINDS
 from trimaran_settings.plugin_files import listed
 from trimaran_settings.plugin_options import PluginOptions
-from trimaran_settings.protections import BACKUP, BACKUP_KEY, named, selection_of, table_of
+from trimaran_settings.protections import BACKUP, BACKUP_KEY, QUOTA, RETENTION, WHEN_FULL, named, selection_of, table_of
 from trimaran_settings.targets import DEFAULTS
 from trimaran_support.secrets import without_secrets
 
@@ -50,6 +50,8 @@ class Record(NamedTuple):
     incomplete: list[str]
     has_network: bool
     protections: list[str]
+    #: The keywords among protections.LIMITS that the program has passed.
+    limits: Sequence[str] = ()
 
     def listed(self, setting: str) -> list[str]:
         return [name for name in self.settings.get(setting, "").split(",") if name]
@@ -119,34 +121,31 @@ def _path(data_dir: Path) -> Path:
     return data_dir / FILE if is_used(data_dir) else data_dir / "trimaran.run" / FILE
 
 
-def write_record(config: NodeConfig, protecting: list[str], lacking: list[str]) -> None:
-    """For a node that has started: its own settings, and the recorded protections that it is `lacking`. Raises OSError."""
+def selected_limits(config: NodeConfig) -> list[str]:
+    member = config.member()
+    is_given = {
+        QUOTA: config.quota_backend_bytes != 0,
+        RETENTION: member.has_retention,
+        WHEN_FULL: not member.auto_compact_when_full,
+    }
+    return [name for name in protections.LIMITS if is_given[name]]
+
+
+def write_record(config: NodeConfig, protecting: list[str]) -> None:
+    """Record the settings of a node that has started. Raises OSError."""
     given = {name: getattr(config, name) for name in (*_VALUES, *_KINDS)}
     record = make_record(given, config.plugin_options, has_network=config.has_network)
     if not config.member().compacts_when_full:
-        record.settings["auto_compaction_retention"] = "0"
+        record.settings[RETENTION] = "0"
     elif config.auto_compaction_retention:
-        record.settings["auto_compaction_retention"] = _CENTURY  # the program's next run applies its retention
-    if lacking and (earlier := _read(config.data_dir, may_be_outdated=True)):
-        _carry_over(earlier, record, lacking)
-    path, content = _path(config.data_dir), _encoded(record.with_protections([*protecting, *lacking])._asdict())
+        record.settings[RETENTION] = _CENTURY  # the program's next run applies its retention
+    record = record.with_protections(protecting)._replace(limits=selected_limits(config))
+    path, content = _path(config.data_dir), _encoded(record._asdict())
     with suppress(OSError):  # a missing or unreadable file is replaced
         if path.read_bytes() == content:
             return
     if path.parent.is_dir():
         replace_file(path, content)
-
-
-def _carry_over(earlier: Record, record: Record, lacking: Collection[str]) -> None:
-    """Copy the `lacking` protections from `earlier` to `record`, keeping their order, on which authorizers depend."""
-    for setting in {setting for setting, _ in map(selection_of, lacking)} & protections.SETTINGS.keys():
-        own = record.listed(setting)
-        kept = [each for name, each in named(setting, earlier.listed(setting)).items() if name in lacking]
-        added = [] if own == [protections.DEFAULT_AUTHORIZER] else own
-        merged = dict.fromkeys([*(each for each in earlier.listed(setting) if each in own or each in kept), *added])
-        _select(record, setting, list(merged))
-    options = earlier.settings.get("plugin_options", {})
-    record.settings["plugin_options"] |= {table: options[table] for table in map(table_of, lacking) if table in options}
 
 
 def _select(record: Record, setting: str, plugins: list[str]) -> None:
@@ -165,13 +164,24 @@ def without(record: Record, names: Collection[str]) -> Record:
 
 
 def forget(data_dir: Path, names: Collection[str]) -> None:
-    """Remove these protections from the store's record. Raises ConfigError, or OSError."""
-    if record := read_record(data_dir):
-        record = without(record, names).with_protections([name for name in record.protections if name not in names])
-        replace_file(_path(data_dir), _encoded(record._asdict()), like=_path(data_dir))
-    elif BACKUP in names:  # a server's store has only the marks
-        for mark in (BEGAN_EMPTY, HAD_BACKUP):
-            (data_dir / mark).unlink(missing_ok=True)
+    """Remove these protections and limits from the store's record. Raises ConfigError, or OSError."""
+    record = _read(data_dir, may_be_outdated=True)
+    if record is None:
+        if BACKUP in names:  # a server's store has only the marks
+            for mark in (BEGAN_EMPTY, HAD_BACKUP):
+                (data_dir / mark).unlink(missing_ok=True)
+        return
+    record = without(record, [name for name in names if name not in protections.LIMITS])
+    record = record.with_protections([name for name in record.protections if name not in names])
+    record = record._replace(limits=[name for name in record.limits if name not in names])
+    if QUOTA in names:
+        del record.settings[QUOTA]
+    if {RETENTION, WHEN_FULL}.isdisjoint(record.limits):
+        record.settings.pop(RETENTION, None)
+    path, content = _path(data_dir), _encoded(record._asdict())
+    if path.read_bytes().startswith(_OUTDATED):
+        content = _OUTDATED + content[1:]
+    replace_file(path, content, like=path)
 
 
 def void_record(data_dir: Path) -> None:
@@ -200,23 +210,39 @@ def read_protections(data_dir: Path) -> list[str]:
     return record.protections if record else [BACKUP] * (data_dir / HAD_BACKUP).exists()
 
 
+def read_required(data_dir: Path) -> list[str]:
+    """The protections and limits without which no node starts here. A server records none. Raises ConfigError."""
+    record = _read(data_dir, may_be_outdated=True)
+    return [*record.protections, *record.limits] if record else []
+
+
 def _read(data_dir: Path, *, may_be_outdated: bool) -> Record | None:
     path = data_dir / FILE
     try:
         content = (path := _path(data_dir)).read_bytes()
-        if content in (b"", _OUTDATED) or (content.startswith(_OUTDATED) and not may_be_outdated):
-            raise ValueError("the program could not record its settings")
+        if content.startswith(_OUTDATED) and not may_be_outdated:
+            raise ConfigError(f"{path} is outdated: the program could not record its settings. Start it once")
+        if content == _OUTDATED:  # nothing has ever been recorded
+            return None
         found = json.loads(b"{" + content[1:] if content.startswith(_OUTDATED) else content)
         record = Record(dict(found["settings"]), list(found["incomplete"]), bool(found["has_network"]), [])
         _check_harmless(record.settings)
+        # Before 0.9, only the settings show the limits.
+        limits = found.get("limits", record.settings)
+        record = record._replace(limits=[name for name in protections.LIMITS if name in limits])
         names = list(map(str, found["protections"])) if "protections" in found else _implied_protections(record)
         # Release 0.6 forgot a backup by deleting its mark, and left the record as it was.
         has_mark = (data_dir / HAD_BACKUP).exists() or not is_used(data_dir)
         return record._replace(protections=[name for name in names if has_mark or name not in (BACKUP, BACKUP_KEY)])
     except (FileNotFoundError, NotADirectoryError):
         return None
+    except ConfigError:
+        raise
     except (OSError, ValueError, KeyError, TypeError, AttributeError) as error:
-        raise ConfigError(f"{path} cannot be read ({error}): start the store's program once") from error
+        raise ConfigError(
+            f"{path} cannot be read ({error}), so the store's protections are unknown: delete it, and start the store's "
+            "program with all its settings"
+        ) from error
 
 
 def _check_harmless(settings: Mapping[str, Any]) -> None:

@@ -58,7 +58,7 @@ class Archiver:
         self._options: BackupOptions = given.options
         self._log = given.log
         self._environment = environment or Environment()
-        self._destination = self._environment.destination(self._options.url)
+        self._destination = ownership.destination if ownership else self._environment.destination(self._options.url)
         self._keys = Keyring(Path(self._options.key_file), given.log) if self._options.key_file else None
         store = {name.replace("-", "_"): value for name, value in given.wrappers.get("encrypted", {}).items()}
         self._store_key_file = Path(store["key_file"]).absolute() if "key_file" in store else None

@@ -195,6 +195,15 @@ def is_archive(names: Iterable[str]) -> bool:
     return any(FolderName.parse(name) or ArchiveFile.parse(name) for name in names)
 
 
+def has_snapshot(destination: Destination, own_id: str = "") -> bool:
+    """Whether the destination, or a folder other than `own_id`, has a snapshot. Blocks. Raises ArchiveError."""
+    root = Root(listing(destination))
+    folders = [destination.folder(str(name)) for name in reversed(root.folders.values()) if name.id != own_id]
+    if _parsed(root.names):
+        folders.append(destination)
+    return any(Catalog.read(folder).has_snapshot for folder in folders)
+
+
 def catalogs(destination: Destination, clock: Clock | None = None) -> list[Catalog]:
     """The catalog of each folder in the destination, which may be one itself, oldest first. Blocks. Raises ArchiveError."""
     root = Root(listing(destination))

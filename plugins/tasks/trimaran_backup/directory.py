@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import errno
 import os
+import shlex
 import stat
 import time
 from collections.abc import Iterator
@@ -32,14 +33,23 @@ _SHARING_ADVICE: Final = "if members run as different users, give the directory 
 
 
 class Directory:
-    """Implements destination.Destination."""
+    """Implements destination.Destination. It is at or below `required`, which must exist, as a disk may not be mounted."""
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, required: Path | None = None) -> None:
         self._path = path
+        self._required = required
 
     @staticmethod
-    def parse(text: str) -> Directory:
-        return Directory(Path(without_links(str(Path(os.path.expanduser(text)).absolute()))))
+    def parse(text: str, *, must_exist: bool = False) -> Directory:
+        path = Path(without_links(str(Path(os.path.expanduser(text)).absolute())))
+        return Directory(path, path if must_exist else None)
+
+    def _check_required(self) -> None:
+        if self._required is not None and not self._required.exists():
+            raise ArchiveError(
+                f"the backup's directory {self._required} does not exist: mount its disk, or for a new backup, run "
+                f"`{shlex.join(['mkdir', '-p', str(self._required)])}`"
+            )
 
     def __str__(self) -> str:
         return os.path.join(self._path, "")
@@ -47,16 +57,19 @@ class Directory:
     def pages(self) -> Iterator[dict[str, str]]:
         if os.path.isfile(self._path):
             raise ArchiveError(f"{self._path} is a file, but a continuous backup is a directory")
+        with _reported(f"list {self}"):
+            self._check_required()
         with _reported(f"list {self}"), suppress(FileNotFoundError), os.scandir(self._path) as found:
             entries = (each for each in found if not is_system_file(each.name))
             while page := {each.name + "/" * each.is_dir(): "" for each in islice(entries, _PAGE_NAMES)}:
                 yield page
 
     def folder(self, name: str) -> Directory:
-        return Directory(self._path / name)
+        return Directory(self._path / name, self._required)
 
     def make(self) -> None:
         with _reported(f"create {self}"):
+            self._check_required()
             for path in reversed([each for each in (self._path, *self._path.parents) if not each.exists()]):
                 with suppress(FileExistsError):  # another member was faster
                     _make_folder(path, is_above=path != self._path)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Annotated, Final
@@ -28,6 +29,8 @@ class BackupOptions:
     restore: bool = False
 
     def __post_init__(self) -> None:
+        if variable := re.search(r"\$\{[^}]*\}", str(self.url)):
+            raise ValueError(f"url has the variable {variable[0]}, which nothing expands: put its value there")
         for name in ("interval_s", "retention_s", "snapshot_interval_s"):
             if getattr(self, name) is not None and not _INTERVAL_MIN_S <= getattr(self, name) < float("inf"):
                 raise ValueError(f"{name} must be at least {_INTERVAL_MIN_S} seconds, not {getattr(self, name)}")

@@ -170,7 +170,7 @@ class Ownership:
 
     @property
     def may_claim(self) -> bool:
-        is_waiting = self.tenure.state in (TenureState.CANDIDATE, TenureState.UNCLAIMED)
+        is_waiting = self.tenure.state is TenureState.CANDIDATE
         return is_waiting and self.tenure.source is not None and self.newer is None and not self._is_only_a_copy
 
     @property
@@ -266,14 +266,21 @@ class Ownership:
                 first_pulse="",
             )
 
+    def is_old_copy(self, root: Root) -> bool:
+        """Whether a later copy of this directory has claimed or closed its folder. Only for a lone store."""
+        claim = root.claim_of(self.tenure.folder_id)
+        if claim is None or self.tenure.claim == 0:
+            return False
+        return (self.tenure.claim, self.tenure.is_closed) < (claim.number, claim in root.closed)
+
     def is_behind(self, root: Root) -> bool:
         """Whether another store, or a later copy of this directory, has become current since this one was."""
         own = self.tenure.folder_id
-        if claim := root.claim_of(own):
-            known, noted = (self.tenure.claim, self.tenure.is_closed), (claim.number, claim in root.closed)
-            is_old_copy = self.gate is not None and self.tenure.claim > 0 and known < noted
-            if is_old_copy or claim.number < root.last_number:
-                return True
+        claim = root.claim_of(own)
+        if claim and claim.number < root.last_number:
+            return True
+        if self.gate is not None and self.is_old_copy(root):
+            return True
         if [each.id for each in root.after_last_claim()] in ([], [own]):
             return claim is None and not root.after_last_claim()
         latest = latest_folder(self.destination, root, lambda _: None)

@@ -7,7 +7,7 @@ and changes nothing until it may claim the archive (ownership.py). At each look 
     has a live owner, or does not respond        waits
     is free, and has nothing newer               claims it, and continues in place
     is free, and has newer data                  is restarted with that, or refuses writes if it cannot be
-    is free, but refuses the claim repeatedly    continues without one: a full archive must not prevent a start
+    is free, but refuses the claim               waits, because it could not archive its writes either
 
 After five minutes, a standby is either a new container whose predecessor drains slowly, or a worker that someone has
 forgotten. It cannot tell which, so it *yields*: it takes over only for a waiting write, and 20 s later than a new
@@ -41,7 +41,6 @@ POLL_S = 0.5
 #: When it begins to yield, and how often it looks at the archive from then on.
 LIMIT_S = 300.0
 YIELDING_POLL_S = 3.0
-_CLAIMS_MAX: Final = 3
 _REMEDIES: Final = (
     "It takes over after that has closed or fallen silent. For a copy, use `trimaran snapshot restore` "
     "without backup_url; for several replicas, use PostgreSQL or a cluster"
@@ -68,7 +67,7 @@ class Standby:
         assert ownership.gate is not None
         self._ownership, self._launcher, self._restore_beside, self._log = ownership, launcher, restore_beside, log
         self._gate: WriteGate = ownership.gate
-        self._failed_claims, self._has_warned = 0, False
+        self._has_warned = False
         #: The result of the last look, and the gate's count of waiting writes before it.
         self._verdict, self._waiting_writes = Verdict.WAITING, 0
         self.decided = trio.Event()
@@ -78,8 +77,7 @@ class Standby:
         ownership, limit_at = self._ownership, trio.current_time() + LIMIT_S
         try:
             while not await self._has_ended():
-                if not self._failed_claims:
-                    self._warn()
+                self._warn()
                 await self._pause()
                 if trio.current_time() < limit_at or ownership.tenure.is_yielding:
                     continue
@@ -111,19 +109,10 @@ class Standby:
         self._verdict, self._waiting_writes = Verdict.WAITING, self._gate.waiting_writes
         try:
             verdict = self._verdict = await _in_thread(contend)
-            self._failed_claims = self._failed_claims + 1 if verdict is Verdict.UNWRITABLE else 0
             if verdict is Verdict.OUTDATED:
                 await self._catch_up()
-            elif self._failed_claims == _CLAIMS_MAX:
-                await _in_thread(
-                    partial(
-                        ownership.update, is_essential=True, state=TenureState.UNCLAIMED, silent="", is_yielding=False
-                    )
-                )
-                self._log.warning(
-                    "backup_not_claimed", error=ownership.problem, next_step="make the destination writable"
-                )
-                self._gate.open()
+            elif verdict is Verdict.UNWRITABLE:
+                raise ArchiveError(ownership.problem)  # like any other failure of the archive
             elif verdict is Verdict.CLAIMED:
                 self._log.info("backup_claimed", url=str(ownership.destination))
                 self._gate.open()
@@ -132,7 +121,6 @@ class Standby:
                 return False
         except (ArchiveError, StorageError, ConfigError) as error:
             self._gate.pause(f"this store is a standby, and cannot take over the backup: {error}")
-            self._failed_claims = 0
             return False
         ownership.is_frozen = not self._gate.is_open
         return True

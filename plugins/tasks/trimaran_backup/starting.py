@@ -1,14 +1,12 @@
 """Restores a member's backup before the member starts, if its data directory is empty or is behind the backup.
 
-That needs the option `restore` (`backup_restore`). Without it, a lone member that starts empty only warns that there is
-a backup.
+That needs the option `restore` (`backup_restore`). Without it, such a start is refused.
 
 Invariants, with that option:
 - A member starts empty only if a listing has shown that no write is archived. If S3 is unreachable when a new container
   starts, the start fails, because an empty store could later supersede the real data.
 - A member accepts writes only once it has claimed the archive, or if it has been its owner. During a rolling
-  deployment, the new container therefore waits as a standby until the old one has closed. standby.py describes the one
-  exception, an archive that is free but cannot be written to.
+  deployment, the new container therefore waits as a standby until the old one has closed.
 """
 
 from __future__ import annotations
@@ -19,6 +17,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 from functools import partial
+from math import inf
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -28,10 +27,10 @@ from trimaran.disk.datadir import check_no_failed_restore, is_used, open_data_di
 from trimaran.hooks.loader import Plugins, make_options
 from trimaran.hooks.log import Logger
 from trimaran.hooks.storage import StorageError
-from trimaran.node import ConfigError, Node, NodeConfig, WriteGate, read_identity
+from trimaran.node import EXISTING, ConfigError, Node, NodeConfig, WriteGate, read_identity
 from trimaran_backup import returning, trimaran_tasks
 from trimaran_backup.archiver import Archiver
-from trimaran_backup.catalog import Target, is_archive
+from trimaran_backup.catalog import Target, has_snapshot
 from trimaran_backup.claims import Root
 from trimaran_backup.destination import Destination, listing
 from trimaran_backup.errors import ArchiveError
@@ -46,6 +45,7 @@ from trimaran_backup.standby import Standby, standby_reason
 from trimaran_backup.tenure import RestoredFrom, Tenure, TenureState, read_tenure, write_tenure
 from trimaran_backup.urls import open_destination
 from trimaran_encrypted import Keyring
+from trimaran_support.s3_url import SCHEME
 from trimaran_support.swapping import beside
 from trimaran_tools import RestoreError
 
@@ -84,8 +84,31 @@ class BackupStart:
         """Raises the errors of `prepare` that a running store can foresee, and changes nothing."""
         if self._options.restore:
             _require_alone(self._config, self._plugins)
-            if self._facts.is_unrelated:
+        if self._facts.is_unrelated and not self._facts.is_clustered and self._keeps_data:
+            with trio.move_on_after(inf if self._options.restore else _LISTING_S):
                 await trio.to_thread.run_sync(self._require_no_archive, abandon_on_cancel=True)
+
+    @property
+    def _has_own_log(self) -> bool:
+        return self._plugins.order(self._config.order).open_consensus is not None
+
+    @property
+    def _keeps_data(self) -> bool:
+        return self._has_own_log and self._plugins.storage(self._config.storage).on_disk
+
+    @property
+    def _is_lone_store(self) -> bool:
+        """Whether it has data, and no other member. A forced member may lack the last writes of its cluster."""
+        return self._keeps_data and not (self._is_new or self._facts.is_clustered or self._config.force_new_cluster)
+
+    @property
+    def _is_in_cluster(self) -> bool:
+        """Whether it is one of several Raft members, or is about to become one."""
+        config = self._config
+        if not self._is_new:
+            return self._has_own_log and self._facts.is_clustered
+        is_joining = config.initial_cluster_state == EXISTING or list(config.initial_peer_urls()) != [config.name]
+        return self._has_own_log and is_joining
 
     async def prepare(self) -> NodeConfig:
         """Restore the backup if necessary, and return the node's configuration.
@@ -94,18 +117,24 @@ class BackupStart:
         """
         config, url = self._config, self._options.url
         await self.check()
+        self._is_new = not is_used(config.data_dir)
         try:
-            self._destination = open_destination(url)
+            # For other stores, a missing mount cannot be told from a new URL.
+            self._destination = open_destination(url, must_exist=self._options.restore or self._is_in_cluster)
         except ArchiveError as error:
             if self._options.restore:
                 raise StorageError(f"cannot restore the backup into {config.data_dir}: {error}") from error
             return config  # opening the task reports it
-        self._is_new = not is_used(config.data_dir)
         if self._gate is not None and self._is_new:
             await trio.to_thread.run_sync(self._restore, abandon_on_cancel=True)
-        elif self._is_new and _is_alone(config, self._plugins):
-            with trio.move_on_after(_LISTING_S):
-                await trio.to_thread.run_sync(self._warn, abandon_on_cancel=True)
+        elif self._is_new and self._is_in_cluster:
+            await self._require_directory()
+        elif self._is_new and self._keeps_data:  # now, while the directory can still take a restore
+            await trio.to_thread.run_sync(self._refuse_creation, abandon_on_cancel=True)
+        if self._gate is None and (self._keeps_data or not self._has_own_log):
+            config = replace(config, before_creation=self._refuse_creation)
+        if self._gate is None and self._is_lone_store:
+            await self._refuse_old_copy()
         if self._gate is None:
             config = without_restore(config)
         self._ownership = self._own(read_tenure(config.data_dir))
@@ -203,12 +232,28 @@ class BackupStart:
                 "backup, move the directory away. To keep this store, give it another backup_url, or move the backup away"
             ) from error
 
+    async def _refuse_old_copy(self) -> None:
+        """Otherwise it would take over the backup, whose newer writes the next automatic restore would then lack."""
+        if (tenure := read_tenure(self._config.data_dir)) is None:
+            return
+        ownership, is_old_copy = self._own(tenure), False
+        with trio.move_on_after(_LISTING_S), suppress(ArchiveError):  # a store with data starts without its archive
+            is_old_copy = ownership.is_old_copy(await trio.to_thread.run_sync(ownership.look, abandon_on_cancel=True))
+        if is_old_copy:
+            raise ConfigError(
+                f"{self._config.data_dir} is an older copy of the store whose backup is in {self._options.url}. To load "
+                "the newer data, pass backup_restore. To keep this copy, give it another backup_url"
+            )
+
     def _require_no_archive(self) -> None:
+        tenure = read_tenure(self._config.data_dir)
         try:
-            if not is_archive(listing(open_destination(self._options.url))):
+            if not has_snapshot(open_destination(self._options.url), tenure.folder_id if tenure else ""):
                 return
             problem = "has one"
         except (ArchiveError, OSError) as error:
+            if not self._options.restore:  # a store with data starts without its archive
+                return
             problem = f"may have one ({error})"
         raise StorageError(
             f"{self._config.data_dir} was created without a backup, but {self._options.url} {problem}. To restore the "
@@ -271,14 +316,32 @@ class BackupStart:
             )
         self._log.info("backup_restored", url=self._options.url, revision=found.restored.revision)
 
-    def _warn(self) -> None:
-        with suppress(ArchiveError, OSError):  # the start or the task reports them
-            if is_archive(listing(self._destination)):
-                self._log.warning(
-                    "backup_not_restored",
-                    reason=f"the store in {self._config.data_dir} is STARTING EMPTY, although {self._options.url} has a backup",
-                    next_step="to get that data, stop, move the directory away, and start with backup_restore",
-                )
+    async def _require_directory(self) -> None:
+        """Otherwise a cluster on a disk that is not mounted would have no backup."""
+        if not self._options.url.startswith(SCHEME):
+            try:
+                await trio.to_thread.run_sync(listing, self._destination, abandon_on_cancel=True)
+            except ArchiveError as error:
+                raise ConfigError(str(error)) from error
+
+    def _refuse_creation(self) -> None:
+        """An empty store would hand out a counter's values again, for example. Blocks. Raises ConfigError."""
+        url = self._options.url
+        try:
+            is_found = has_snapshot(self._destination)
+        except (ArchiveError, OSError) as error:
+            raise ConfigError(f"no store is created while its backup {url} cannot be checked: {error}") from error
+        if not is_found:
+            return
+        if self._is_in_cluster:
+            remedy = "restore it with `trimaran cluster restore` or `trimaran snapshot restore`"
+        elif self._has_own_log:
+            remedy = "pass backup_restore, or restore it with `trimaran snapshot restore`"
+        else:
+            remedy = "restore it with `trimaran snapshot restore --order`"
+        raise ConfigError(
+            f"no empty store is created, because {url} has a backup: {remedy}. For a new store, choose another backup_url"
+        )
 
 
 def _is_alone(config: NodeConfig, plugins: Plugins) -> bool:
@@ -308,7 +371,7 @@ def restore_if_needed(
         check_no_failed_restore(config.data_dir)
         with staged(config.data_dir, config.wal_dir) as made:
             problems: list[str] = []
-            destination: Destination = open_destination(url)
+            destination: Destination = open_destination(url, must_exist=True)
             root = Root(listing(destination))
             if (latest := latest_folder(destination, root, problems.append, may_wait=may_wait)) is None:
                 require_no_backup_aside(destination, root)

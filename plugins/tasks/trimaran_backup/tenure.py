@@ -25,7 +25,6 @@ class TenureState(StrEnum):
 
     CANDIDATE = "candidate"  # it has not claimed the archive, and may have writes of its own
     STANDBY = "standby"  # it has exactly the restored revisions
-    UNCLAIMED = "unclaimed"  # it accepts writes, because the archive was free, but has refused its claim
     OWNER = "owner"
     DISPLACED = "displaced"  # another store is in charge, so this data is replaced once its clients have left
 
@@ -76,6 +75,8 @@ def read_tenure(data_dir: Path) -> Tenure | None:
     try:
         found = {**_NEW_IN_0_8, **json.loads((data_dir / FILE).read_bytes())}
         found["folder_id"] = found[_FOLDER_KEY]
+        if found["state"] == "unclaimed":  # before 0.9, a candidate that accepted writes
+            found["state"] = TenureState.CANDIDATE
         source = found["source"] and RestoredFrom(*found["source"])
         return Tenure(*(found[name] for name in Tenure._fields))._replace(
             state=TenureState(found["state"]), source=source

@@ -15,12 +15,15 @@ DIRECTORY_DEADLINE_S = 30.0
 S3_DEADLINE_S = 300.0
 
 
-def open_destination(url: str) -> Destination:
-    """Only checks the URL, without opening it. Raises ArchiveError."""
+def open_destination(url: str, *, must_exist: bool = False) -> Destination:
+    """Only checks the URL, without opening it. Raises ArchiveError.
+
+    A directory that `must_exist` is never created, and counts as unreachable instead of empty while it is missing.
+    """
     if url.startswith(SCHEME):
         from trimaran_backup.s3 import S3Prefix
 
         return TimedDestination(S3Prefix.parse(url), Deadline(S3_DEADLINE_S))
     if mistake := path_mistake(url):
         raise ArchiveError(f"the backup URL must be the path of a directory, or s3://BUCKET/PREFIX/, but {mistake}")
-    return TimedDestination(Directory.parse(url), Deadline(DIRECTORY_DEADLINE_S))
+    return TimedDestination(Directory.parse(url, must_exist=must_exist), Deadline(DIRECTORY_DEADLINE_S))

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Container
+from collections.abc import Callable, Container
 from dataclasses import dataclass
 from enum import Enum
 
@@ -57,6 +57,9 @@ class SharedSettings:
     closed_second: int = 0
     #: The backup of a lone member closes it while another store owns the archive. No setting changes this.
     write_gate: WriteGate | None = None
+    #: Called on a thread before a cluster or a shared log gets a new, empty store, which it refuses with a ConfigError.
+    #: No setting changes this.
+    before_creation: Callable[[], None] | None = None
 
 
 @dataclass(frozen=True, slots=True)

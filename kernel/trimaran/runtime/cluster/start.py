@@ -213,6 +213,14 @@ async def _found(config: NodeConfig, stores: Stores, peers: Peers, machine: Mach
     cluster = cluster_id(member.id for member in initial)
     if len(initial) > 1 and config.initial_cluster_state == NEW:
         await _check_not_here_before(peers, own, cluster, initial, log)
+    if config.before_creation is not None:
+        try:
+            await stores.state_worker.run(config.before_creation)
+        except ConfigError:
+            # A late member creates nothing: the others have done that, and what it has found is theirs.
+            urls = [url for each in initial if each.id != own.id for url in each.peer_urls]
+            if not any(roster.cluster == cluster for roster in await ask_each_member(peers, urls, _ASK_S, log)):
+                raise
     await stores.state_worker.run(lambda: bootstrap(machine, stores.state, initial, cluster))
     _remember(stores, Identity(own.id, cluster), peers.incarnation)
     log.info("bootstrapped", cluster_id=f"{cluster:x}", member_id=f"{own.id:x}", members=len(initial))

@@ -98,8 +98,6 @@ class RemoteCaller:
         self.random = random
         self.tokens = tokens
         self.detached_calls = DetachedCalls()
-        #: The paths of its successful calls that may have written.
-        self.written: set[str] = set()
         self.cache: CachedReads | None = None
         #: Says why the store does not serve, if the client can tell; otherwise "".
         self.find_outage: Callable[[], str] = lambda: ""
@@ -161,10 +159,7 @@ class RemoteCaller:
         def send(channel: Channel, metadata: Metadata, timeout_s: float | None) -> Awaitable[bytes]:
             return channel.unary(path, request, metadata, timeout_s, response_bytes_max, read_only=read_only)
 
-        response = await _Attempts(self, path, send, options, read_only).run(endpoint)
-        if not read_only:
-            self.written.add(path)
-        return response
+        return await _Attempts(self, path, send, options, read_only).run(endpoint)
 
     async def attempt(
         self,

@@ -12,6 +12,7 @@ participant.py       the loop that carries out the decisions
 notices.py           passes a host's warnings to its clients' logs
 settings.py          the settings, in a form that can be compared and sent
 profile.py           reads a client profile, which is a location too
+other_folders.py     refuses folders that are mistaken for a store's directory
 plan.py              from the arguments of `open_store` to what a host needs
 differences.py       warns about pending settings, and refuses unsafe ones
 restore_check.py     refuses an outdated store whose host lacks `backup_restore`

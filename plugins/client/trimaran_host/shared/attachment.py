@@ -28,7 +28,6 @@ from trimaran_client.remote.failures import DialFailed
 from trimaran_client.remote.visits import Visits
 from trimaran_client.system import SYSTEM
 from trimaran_client.tasks import Tasks
-from trimaran_host.shared import decision
 from trimaran_host.shared.decision import OwnState, Role, Step, StoreState
 from trimaran_host.shared.differences import conflict, log_standing
 from trimaran_host.shared.launch import launch, leave
@@ -54,6 +53,7 @@ class Attachment(Participant):
         self.plan, self.notices = plan, NoticeReader(self.run)
         self._visits, self._restarts = Visits(), Restarts()
         self._backoff, self._successor_at = Backoff(*_SUCCESSOR_RETRY_S, SYSTEM.random), -inf
+        self._successor_error: Exception | None = None
         #: Whether a host has served it, and the content of `host.lock` when it last looked.
         self._was_served, self._failure = False, ""
         #: The terms that it has accepted, the data directory once it has joined, and whether that has had data.
@@ -165,8 +165,7 @@ class Attachment(Participant):
             if step is Step.REFUSE:
                 return self.me.error or run.obstacle(self.facts.store)
             if self.facts.store is StoreState.SERVED:
-                with anyio.move_on_after(decision.ADDING_S - self.me.waited_s):
-                    await self._replace_host()
+                await self._replace_host()
                 continue
             with self.take_lock() as lock:
                 if (launches := launches + 1) > _LAUNCHES_MAX:
@@ -183,7 +182,10 @@ class Attachment(Participant):
             await launch(self.plan, self.run, self.take_lock(), pending=self.terms._asdict())
         except (OSError, StartupError) as error:
             LOG.error("the pending change to %s cannot take effect: %s", self.run.data_dir, error)
-        finally:  # pause only now, because a pausing program dials the old host, which may lack its protections
+            self._successor_error = error
+        else:
+            self._successor_error = None
+        finally:
             if not (self.facts.store is StoreState.SERVED and self.facts.terms == self.terms):
                 self._successor_at = SYSTEM.monotonic() + self._backoff.next_wait()
 
@@ -205,7 +207,9 @@ class Attachment(Participant):
             if facts.terms == self.terms:
                 self._backoff.reset()
                 self._successor_at = -inf
-            return me._replace(is_pausing=now < self._successor_at)
+            is_pausing = now < self._successor_at
+            is_unprotected = is_pausing and facts.standing(self.terms) is Standing.ADDING
+            return me._replace(is_pausing=is_pausing, error=self._successor_error if is_unprotected else None)
         restarts.missing(now)
         if self._was_served and facts.failure not in ("", self._failure):
             self._failed(facts.failure.partition(" ")[2])

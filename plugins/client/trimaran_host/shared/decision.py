@@ -11,6 +11,7 @@ Invariants, which tests/plugins/client/host/shared/test_interleavings.py checks:
 - There is at most one host.
 - No program joins a background host that has no other client. Such a host is either exiting, or was started for a
   command such as `trimaran get` and lacks the program's settings. The program waits for it to exit, and starts another.
+- A program whose terms add a protection never uses the host that lacks it.
 - Superseded terms return only once the newer ones are unused. Otherwise an old and a new worker could keep replacing
   each other's host.
 """
@@ -24,8 +25,6 @@ from trimaran_host.shared.terms import Standing, Terms
 
 #: How long a client leaves an overdue start to those whose terms are in force, which may be paused.
 PATIENCE_S = 3.0
-#: How long a program that adds a protection waits for its successor, before it uses the old host meanwhile.
-ADDING_S = 5.0
 #: Superseded terms return only if the newer ones stay unused for longer than it takes to replace a worker.
 SUPERSEDED_S = 60.0
 
@@ -177,8 +176,9 @@ def _program(facts: Facts, me: OwnState) -> Step:
         return Step.REFUSE
     standing, succeed = facts.standing(me.terms), Step.WAIT if facts.has_next else Step.SUCCEED
     if store is StoreState.SERVED:
-        is_unprotected = standing is Standing.ADDING and me.waited_s < ADDING_S and not me.is_pausing
-        return succeed if is_unprotected else Step.DIAL
+        if standing is not Standing.ADDING:
+            return Step.DIAL
+        return Step.WAIT if me.is_pausing else succeed
     if store is not StoreState.VACANT or me.is_pausing:
         return Step.WAIT
     if standing is Standing.IN_FORCE:

@@ -58,7 +58,7 @@ def differences(own: Terms, running: Terms, named: Collection[str] = (), waived:
     elif running.version != own.version:
         found.append(Difference("trimaran", running.version, own.version))
     sides = (running.settings, own.settings)
-    # A background host has recorded its key, so a process that omits that cannot upload without it.
+    # A background host has recorded its key, so a process that omits that cannot start one without it.
     may_omit_key = not running.is_server and BACKUP_KEY not in own.protections()
     needs_same_key = BACKUP in running.protections(waived) and BACKUP in own.protections() and not may_omit_key
     for name in sorted(names):
@@ -88,7 +88,7 @@ def conflict(plan: Plan, running: Terms, facts: Facts, *, is_opening: bool) -> S
             "first stop all processes that have the store open"
         )
     if facts.store is not StoreState.SERVED and BACKUP_KEY not in running.protections():
-        waived |= {(running.digest, BACKUP)}  # the host has yet to say whether it uploads without a key
+        waived |= {(running.digest, BACKUP)}  # without a recorded key, that host will refuse to start
     if unsafe := [str(each) for each in differences(own, running, plan.named, waived) if each.is_unsafe]:
         return StoreConflictError(
             f"{path} is open in {_holder(running)}, and {'; '.join(unsafe)}. Use the same everywhere; to change storage, "

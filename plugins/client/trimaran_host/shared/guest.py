@@ -7,7 +7,6 @@ program opens the store.
 from __future__ import annotations
 
 import os
-import re
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
@@ -19,7 +18,6 @@ import anyio
 
 import trimaran
 from trimaran.failures import StartupError
-from trimaran_client.log_relay import LOG
 from trimaran_client.remote.connecting import RemoteClient, connect
 from trimaran_client.remote.endpoint import ServerEndpoint
 from trimaran_client.remote.failures import DialFailed
@@ -30,11 +28,9 @@ from trimaran_host.shared.participant import Participant
 from trimaran_host.shared.plan import Plan
 from trimaran_host.shared.run_directory import RunDirectory
 from trimaran_host.shared.terms import Terms
-from trimaran_settings.protections import BACKUP
 
 #: The longest wait for a host that another process starts, and the pause after its own has failed.
 _WAIT_S: Final = 30.0
-_CHANGES_DATA: Final = re.compile(r"\.(KV|Expiring|Lease|Auth)/")
 
 
 class Guest(connect):
@@ -59,8 +55,6 @@ class Guest(connect):
     async def __aexit__(self, *_: object) -> None:
         try:
             await super().__aexit__()
-            if any(map(_CHANGES_DATA.search, self._caller.written)) and self._command.facts.is_for_commands:
-                _warn_if_not_backed_up(self._run.data_dir)
         finally:
             if not self._reopening.owner.is_ancestor:
                 await leave(self._command, Role.LEAVING_COMMAND)
@@ -73,14 +67,6 @@ class Guest(connect):
                 await self._command.find_host()
         except StartupError as error:
             raise DialFailed(str(error)) from error
-
-
-def _warn_if_not_backed_up(data_dir: Path) -> None:
-    from trimaran_settings.record import read_protections  # too slow to import for every command
-
-    if BACKUP in read_protections(data_dir):
-        text = "%s is closed, so changes are not backed up until its program opens it again. A restore before then loses them"
-        LOG.warning(text, data_dir)
 
 
 class _Command(Participant):

@@ -21,6 +21,7 @@ import trimaran
 from trimaran.disk.datadir import is_used
 from trimaran.platforms import require_posix
 from trimaran_client.log_relay import LOG
+from trimaran_host.shared.other_folders import refuse_other_folder
 from trimaran_host.shared.profile import FILE, SCHEME, is_profile
 from trimaran_host.shared.run_directory import RunDirectory
 from trimaran_host.shared.terms import LOG_SETTINGS, PLUGIN_CODE, Terms
@@ -68,7 +69,8 @@ def make_plan(location: str | os.PathLike[str] | None, keywords: Mapping[str, An
     if "data_dir" in keywords:
         _check_directory(keywords)
     if keywords.keys() == {"data_dir"}:
-        return Plan(Path(os.path.realpath(expand_home(keywords["data_dir"]))), Terms(trimaran.__version__, {}))
+        refuse_other_folder(data_dir := Path(expand_home(keywords["data_dir"])))
+        return Plan(Path(os.path.realpath(data_dir)), Terms(trimaran.__version__, {}))
     # Only now, because they load the interfaces of all plugins.
     from trimaran_host.shared.settings import comparable, pickled, plugin_versions
     from trimaran_settings.keywords import resolve, without_file
@@ -77,6 +79,8 @@ def make_plan(location: str | os.PathLike[str] | None, keywords: Mapping[str, An
     resolved, given = resolve(keywords), without_file(keywords)
     if "data_dir" not in keywords:
         _check_relative(Path(expand_home(keywords["config_file"])), resolved.config.data_dir)
+    if resolved.config.order == "raft":  # the start checks any order, but only after this process has left files
+        refuse_other_folder(resolved.config.data_dir)
     settings, code = pickled((with_absolute_paths(given, resolved.config), resolved.ignored, resolved.doubtful))
     later: dict[str, str] = {name: repr(resolved.values[name]) for name in LOG_SETTINGS if name in given}
     later |= ({PLUGIN_CODE: code} if code else {}) | plugin_versions(given, resolved.config)
@@ -121,10 +125,6 @@ def _check_directory(keywords: Mapping[str, Any]) -> None:
     file = Path(text, "member.toml")
     if "config_file" not in keywords and os.path.exists(file) and not is_used(file.parent):
         raise trimaran.ConfigError(f"{text} has a member's configuration, but no data: open {file} instead")
-    if is_profile(Path(text)):
-        LOG.warning(
-            "%s is a client profile, but is opened as a local store: for its cluster, pass %s", text, SCHEME + text
-        )
     if text.startswith("~/"):
         LOG.warning('%s exists in a folder named "~" in the working directory, and is used there: move it', text)
 

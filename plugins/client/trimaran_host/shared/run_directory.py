@@ -193,6 +193,10 @@ class RunDirectory:
                 f"`trimaran serve` has stopped on {self.data_dir}: start it again. To continue without it and its "
                 f"settings, stop all processes that have the store open, and delete {self.terms}"
             )
+        if (self.path / "trimaran.settings").exists():
+            return StartupError(
+                f"the store of {self.data_dir} is in a shared log, such as PostgreSQL: start its program"
+            )
         advice = creation_advice(self.data_dir)
         return StartupError(f"no process has this directory open, and it contains no store's data: {advice}")
 

@@ -29,7 +29,7 @@ _SUMMARIES: Final = ("admission", "observers", PLUGIN_CODE)
 _ENTRIES: Final = {AUDIT_LOG: "observer.audit.file", BACKUP: "tasks.backup.url", BACKUP_KEY: "tasks.backup.key_file"}
 #: The endings of a server's settings that a host in its place does not need.
 _OF_ONE_RUN: Final = ("_client_urls", "force_new_cluster")
-#: Pairs of a digest and a protection that those terms do not provide, although they or the store's record name it.
+#: Pairs of a digest and a protection that those terms do not provide, although they name it.
 Waived = Collection[tuple[str, str]]
 
 
@@ -51,8 +51,8 @@ class Standing(Enum):
     """How a process's terms relate to those in force, which determines when they take effect."""
 
     IN_FORCE = auto()
-    #: They add a protection, and change none. They take effect immediately. Unless the host lacks a protection that the
-    #: store has recorded, they must also keep its release and every setting that it was given.
+    #: They add a protection, and change none. They take effect immediately. They also keep the host's release, and
+    #: every setting that it was given.
     ADDING = auto()
     #: They take effect when no client has the terms in force.
     PENDING = auto()
@@ -95,19 +95,16 @@ class Terms(NamedTuple):
             return Standing.OMITTING
         adds, given = self._adds(running, waived), [name for name in running.settings if name not in _SUMMARIES]
         keeps_all = self.version == running.version and self._agrees(running, given)
-        restores = any((running.digest, name) in waived and name not in running.protections() for name in adds)
         entries = [each for name in running.protections(waived) for side in (self, running) for each in side._of(name)]
         keeps_protections = self._agrees(running, entries)
-        return Standing.ADDING if adds and keeps_protections and (keeps_all or restores) else Standing.PENDING
+        return Standing.ADDING if adds and keeps_protections and keeps_all else Standing.PENDING
 
     def _adds(self, running: Terms, waived: Waived) -> list[str]:
         """List the protections that these terms add to the running host's.
 
-        What the host was given is never new, even if it is waived. A backup without its recorded key does not run.
+        What the host was given is never new, even if it is waived.
         """
-        lacks_key = (running.digest, BACKUP_KEY) in waived and BACKUP_KEY not in self.protections()
-        not_new = [*running.protections(), *([BACKUP] if lacks_key else [])]
-        return [name for name in self.protections(waived) if name not in not_new]
+        return [name for name in self.protections(waived) if name not in running.protections()]
 
     def _agrees(self, other: Terms, names: Collection[str]) -> bool:
         return all(is_same(self.settings.get(name), other.settings.get(name)) for name in names)

@@ -24,7 +24,7 @@ from trimaran.member.member import Member
 from trimaran.member.waits import later
 from trimaran.metrics.family import Family, counter, histogram
 from trimaran.order import ConfState, SnapshotMeta
-from trimaran.runtime.base.config import NEW, NodeConfig
+from trimaran.runtime.base.config import NEW, ConfigError, NodeConfig
 from trimaran.runtime.base.host import TrioHost
 from trimaran.runtime.base.jobs import StoreJobs
 from trimaran.runtime.base.system import SYSTEM
@@ -33,7 +33,7 @@ from trimaran.runtime.cluster.engine import EngineOwner, Resources
 from trimaran.runtime.cluster.start import load_machine, start_member
 from trimaran.runtime.storage.install import replace_state
 from trimaran.runtime.storage.stores import Stores, StoreWork, value_cache_limit
-from trimaran.runtime.storage.wrappers import NO_WRAPPERS, Wrappers
+from trimaran.runtime.storage.wrappers import Wrappers
 from trimaran.state.dump import MAGIC, dump
 from trimaran.state.machine import Machine
 from trimaran_parts.shared_log.cache import StateCache
@@ -64,8 +64,6 @@ class SharedLogEngine:
     _cache: StateCache | None = None
 
     def configure(self, config: NodeConfig, plugins: Plugins, log: Logger) -> NodeConfig:  # noqa: ARG002
-        if is_used(config.data_dir):
-            log.warning("data_dir_unused", path=str(config.data_dir), next_step="`trimaran migrate` copies its keys")
         if config.state_cache_dir is not None:  # an embedding program may change its working directory
             config = replace(config, state_cache_dir=Path(config.state_cache_dir).absolute())
         # A member attends at a tick, and the log counts it as dead after a few seconds, whatever its settings.
@@ -225,9 +223,7 @@ async def _first_state(
 ) -> tuple[Machine, Progress, str]:
     """The state to start with, its position in the log, and the event to log. `worker` calls the log."""
     stores, log = resources.stores, resources.host.log
-    # An operator starts a server explicitly. A program's member may start with any worker, before its data has been restored.
-    on_created = partial(_warn_of_empty_start, log) if resources.config.is_embedded else None
-    job = partial(first_load, shared, stores.wrappers, resources.config.state_cache_dir, on_created)
+    job = partial(first_load, shared, stores.wrappers, resources.config, log)
     # A wrapper must see the snapshot and all later entries: that is how `encrypted` learns which keys the log needs.
     loaded = await _reached(worker, job, log) if stores.wrappers.formats else None
     if cache is not None:
@@ -249,14 +245,6 @@ async def _first_state(
     return await _installed_machine(stores, log), loaded.progress, "started_from_snapshot"
 
 
-def _warn_of_empty_start(log: Logger) -> None:
-    log.warning(
-        "started_empty",
-        reason="the database had no store, so this member has created an empty one",
-        next_step="if you are moving a store here, stop the program, and restore its snapshot into another schema",
-    )
-
-
 async def _installed_machine(stores: Stores, log: Logger) -> Machine:
     machine = await load_machine(stores, log)
     if reason := machine.version.objection(machine.version.current):
@@ -264,22 +252,37 @@ async def _installed_machine(stores: Stores, log: Logger) -> Machine:
     return machine
 
 
-def first_load(
-    shared: SharedLog,
-    wrappers: Wrappers = NO_WRAPPERS,
-    directory: Path | None = None,
-    on_created: Callable[[], None] | None = None,
-) -> LoadedSnapshot:
-    """The log's snapshot; a new log gets one first. Several members may do this at the same time. Blocks.
+def _create(shared: SharedLog, config: NodeConfig, log: Logger) -> None:
+    """Save the first snapshot, unless there is evidence of another store. Blocks. Raises ConfigError."""
+    try:
+        if is_used(config.data_dir):
+            raise ConfigError(
+                f"no store is created in the shared log, because the data-dir {config.data_dir} has one: copy it with "
+                "`trimaran snapshot restore` (docs/quickstart.md#move-to-postgresql), or choose another data-dir"
+            )
+        if config.before_creation is not None:
+            config.before_creation()
+    except ConfigError:
+        if shared.read(0).term == 0:
+            raise
+        return  # another member was faster, and the backup may be its own
+    is_created = shared.save(Position(0, 0, 0), dump(FirstState(shared.cluster_id)))
+    # An operator starts a server explicitly. A program's member may start with any worker, before its data has been restored.
+    if is_created and config.is_embedded:
+        log.warning(
+            "started_empty",
+            reason="the database had no store, so this member has created an empty one",
+            next_step="if you are moving a store here, stop the program, and restore its snapshot into another schema",
+        )
 
-    `on_created` is called in the member that has saved the first snapshot.
-    """
-    loaded = load_snapshot(shared, wrappers, directory)
+
+def first_load(shared: SharedLog, wrappers: Wrappers, config: NodeConfig, log: Logger) -> LoadedSnapshot:
+    """The log's snapshot; a new log gets one first. Several members may do this at the same time. Blocks."""
+    loaded = load_snapshot(shared, wrappers, config.state_cache_dir)
     if loaded is None:
-        is_new = shared.read(0).term == 0  # otherwise it is reserved for a restore, or another member was faster
-        if is_new and shared.save(Position(0, 0, 0), dump(FirstState(shared.cluster_id))) and on_created:
-            on_created()
-        loaded = load_snapshot(shared, wrappers, directory)
+        if shared.read(0).term == 0:  # otherwise it is reserved for a restore, or another member was faster
+            _create(shared, config, log)
+        loaded = load_snapshot(shared, wrappers, config.state_cache_dir)
     if loaded is None:
         raise SharedLogError(
             "a restore into the shared log has not finished: wait for it, or repeat it. For an empty cluster, choose "
