@@ -10,7 +10,7 @@ import re
 from dataclasses import replace
 from typing import Final
 
-from trimaran.api.policy import Request
+from trimaran.api.policy import AdmissionCheck, Request
 from trimaran.disk.datadir import read_format
 from trimaran.hooks.loader import ADMISSION, OBSERVER, installed
 from trimaran.node import ConfigError
@@ -49,11 +49,11 @@ def guest_settings(run: RunDirectory) -> Resolved:
     record = without(record, missing)
     keywords = {"storage": stored.get("state"), "log_storage": stored.get("log"), **record.settings}
     resolved = resolve(keywords | {"data_dir": run.data_dir, "log_level": "info"}, may_name_code=False)
-    checks = []
+    checks: list[AdmissionCheck] = []
     if is_unchecked:
-        checks.append(closed_store)
+        checks.append(AdmissionCheck(closed_store))
     if BACKUP in record.protections:
-        checks.append(backup_not_running)
+        checks.append(AdmissionCheck(backup_not_running, every_request=True))
     config = replace(
         resolved.config,
         admission=(*resolved.config.admission, *checks),

@@ -52,7 +52,6 @@ async def _check(run: RunDirectory, running: Terms, own: Terms, resolved: Resolv
     check_options(config, plugins)
     installed = [each for each in config.observers if isinstance(each, str)]
     await check_plugins(replace(config, observers=installed), plugins, log)
-    await require_recorded(config, plugins, log)
     if backup := backup_start(config, plugins, log):
         await backup.check()
     if os.path.isabs(audit := config.plugin_options.get("observer.audit", {}).get("file", "")):
@@ -65,6 +64,7 @@ async def _check(run: RunDirectory, running: Terms, own: Terms, resolved: Resolv
     if own.standing(running, waived) is not own.standing(running, waived | {(own.digest, name) for name in new}):
         flags = await are_required(list(new.values()), config, plugins, log)
         run.waive(own, [name for name, is_required in zip(new, flags, strict=True) if not is_required])
+    await require_recorded(config, plugins, log)
 
 
 def _check_audit_log(path: str) -> None:

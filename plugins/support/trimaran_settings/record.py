@@ -221,7 +221,7 @@ def _read(data_dir: Path, *, may_be_outdated: bool) -> Record | None:
     try:
         content = (path := _path(data_dir)).read_bytes()
         if content.startswith(_OUTDATED) and not may_be_outdated:
-            raise ConfigError(f"{path} is outdated: the program could not record its settings. Start it once")
+            raise ConfigError(f"{path} is outdated, as its program could not record it: start the store's program once")
         if content == _OUTDATED:  # nothing has ever been recorded
             return None
         found = json.loads(b"{" + content[1:] if content.startswith(_OUTDATED) else content)
@@ -232,7 +232,7 @@ def _read(data_dir: Path, *, may_be_outdated: bool) -> Record | None:
         record = record._replace(limits=[name for name in protections.LIMITS if name in limits])
         names = list(map(str, found["protections"])) if "protections" in found else _implied_protections(record)
         # Release 0.6 forgot a backup by deleting its mark, and left the record as it was.
-        has_mark = (data_dir / HAD_BACKUP).exists() or not is_used(data_dir)
+        has_mark = "limits" in found or (data_dir / HAD_BACKUP).exists() or not is_used(data_dir)
         return record._replace(protections=[name for name in names if has_mark or name not in (BACKUP, BACKUP_KEY)])
     except (FileNotFoundError, NotADirectoryError):
         return None
@@ -240,8 +240,8 @@ def _read(data_dir: Path, *, may_be_outdated: bool) -> Record | None:
         raise
     except (OSError, ValueError, KeyError, TypeError, AttributeError) as error:
         raise ConfigError(
-            f"{path} cannot be read ({error}), so the store's protections are unknown: delete it, and start the store's "
-            "program with all its settings"
+            f"{path} cannot be read ({error}), so the store's protections are unknown. A full disk can cause that. "
+            "Delete it, and start the store's program with all its settings"
         ) from error
 
 

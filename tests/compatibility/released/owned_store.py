@@ -19,6 +19,7 @@ def opened(folder, name="data"):
 
 
 def write(folder):
+    (folder / "archive").mkdir(parents=True)
     with opened(folder) as store:
         store.increment("starts")
 

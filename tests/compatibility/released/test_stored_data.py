@@ -213,7 +213,7 @@ def test_shared_store_keeps_its_expiring_keys_and_jobs(release, tmp_path):
 
 
 @pytest.mark.parametrize("release", [*releases_with(owned_store.SAMPLE), "this build"])
-def test_store_keeps_its_id_its_protections_and_its_claim(release, tmp_path, caplog):
+def test_store_keeps_its_id_its_protections_and_its_claim(release, tmp_path):
     folder = tmp_path / owned_store.SAMPLE
     if release != "this build":
         unpack(release, owned_store.SAMPLE, tmp_path)
@@ -221,8 +221,8 @@ def test_store_keeps_its_id_its_protections_and_its_claim(release, tmp_path, cap
         owned_store.write(tmp_path / "elsewhere")
         shutil.copytree(tmp_path / "elsewhere", folder, ignore=shutil.ignore_patterns("trimaran.run"))
     recorded = (folder / "data/format").read_text()
-    with trimaran.open_store_blocking(folder / "data"):
-        until(lambda: "protection_omitted" in caplog.text and "backup_omitted" in caplog.text)
+    with pytest.raises(trimaran.ConfigError, match="has had admission=limits, backup_url"):
+        trimaran.open_store_blocking(folder / "data")
     assert ("\nid " in recorded, (folder / "data/format").read_text()) == (True, recorded)
     for starts, name in enumerate(("data", "next", "data"), 2):  # at its last start, it is behind the backup
         with owned_store.opened(folder, name) as store:

@@ -112,6 +112,7 @@ def test_store_without_protections_reports_only_the_backup():
 
 @pytest.mark.long
 def test_directory_that_is_behind_its_backup_is_refused():
+    Path("far").mkdir()
     for name in ("old", "new"):
         with open_store_blocking(name, open_timeout_s=200, backup_url="far", backup_restore=True) as store:
             store.increment("runs")

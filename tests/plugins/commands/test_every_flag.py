@@ -189,7 +189,7 @@ def with_a_collector(directory: Path, flag: str) -> None:
 SCENARIOS: dict[str, Callable[[Path, str], None]] = {
     "auto_compaction_mode": with_compaction,
     "auto_tls": with_a_self_signed_certificate,
-    "backup_restore": lambda folder, flag: alone(folder, flag, f"--backup-url={folder / 'backup'}"),
+    "backup_restore": lambda folder, flag: alone(folder, flag, f"--backup-url={folder}"),
     "client_cert_auth": with_client_certificates,
     "discovery_insecure_skip_tls_verify": with_discovery_over_tls,
     "discovery_insecure_transport": with_discovery_over_tls,

@@ -141,5 +141,5 @@ def test_mistakes_in_the_move_to_a_cluster_are_reported(shop):
         shop.run(add_user)
         refusal = shop.run(START, fails=True, BACKUP_URL="backup", **CLUSTER)
         assert explained("backup_url cannot apply to a remote cluster") in refusal
-        assert explained("is a client profile, but is opened as a local store") in shop.run(START, STORE=without_scheme)
+        assert explained("it is a client profile") in shop.run(START, fails=True, STORE=without_scheme)
         until(lambda: HAS_ORDER in shop.run(f"({START}) || true", **CLUSTER))  # members load a policy within seconds

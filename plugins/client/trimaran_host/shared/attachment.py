@@ -69,6 +69,9 @@ class Attachment(Participant):
         is_opening = self._accepted is None
         await self._wait_until_served(timeout_s)
         running = self.facts.terms
+        is_pending = self.facts.standing(self.terms) is Standing.PENDING
+        if is_opening and is_pending and running and self.terms.adds(running, self.facts.waived):
+            await self._check_pending(running, timeout_s)
         if is_opening and self.terms.restores and running and not running.restores:
             from trimaran_host.shared.restore_check import (
                 require_current,  # only now, because it loads the backup's code
@@ -78,6 +81,20 @@ class Attachment(Participant):
             await require_current(self.plan, running, self.facts)
             self._accepted = accepted
         return self.file
+
+    async def _check_pending(self, running: Terms, timeout_s: float | None) -> None:
+        """Raise now if a protection that takes effect only after the old processes could not start then.
+
+        A successor checks its settings first, and exits if they are not due.
+        """
+        with self.run.explained(), anyio.fail_after(timeout_s):
+            while (lock := self.run.try_lock(self.run.next_lock)) is None:  # noqa: ASYNC110  # flock cannot be cancelled
+                await anyio.sleep(POLL_S)
+            try:
+                await launch(self.plan, self.run, lock, pending=self.terms._asdict())
+            except StartupError:
+                if self.terms.adds(running, self.run.observe().waived):  # a new observer may have proved optional
+                    raise
 
     async def _wait_until_served(self, timeout_s: float | None) -> None:
         obstacle: Exception | None = None

@@ -84,7 +84,7 @@ class Terms(NamedTuple):
         return [name for name in names if name != "observers=audit" and (digest, name) not in waived]
 
     def omits(self, running: Terms, waived: Waived) -> list[str]:
-        return omitted(running.protections(waived), self.protections(), self._adds(running, waived))
+        return omitted(running.protections(waived), self.protections(), self.adds(running, waived))
 
     def standing(self, running: Terms, waived: Waived) -> Standing:
         if self.digest == running.digest:
@@ -93,13 +93,13 @@ class Terms(NamedTuple):
             return Standing.YIELDING
         if self.omits(running, waived):
             return Standing.OMITTING
-        adds, given = self._adds(running, waived), [name for name in running.settings if name not in _SUMMARIES]
+        adds, given = self.adds(running, waived), [name for name in running.settings if name not in _SUMMARIES]
         keeps_all = self.version == running.version and self._agrees(running, given)
         entries = [each for name in running.protections(waived) for side in (self, running) for each in side._of(name)]
         keeps_protections = self._agrees(running, entries)
         return Standing.ADDING if adds and keeps_protections and keeps_all else Standing.PENDING
 
-    def _adds(self, running: Terms, waived: Waived) -> list[str]:
+    def adds(self, running: Terms, waived: Waived) -> list[str]:
         """List the protections that these terms add to the running host's.
 
         What the host was given is never new, even if it is waived.

@@ -32,7 +32,7 @@ from trimaran_host.starting.discovery import Discovery
 from trimaran_host.starting.refusals import require_recorded
 from trimaran_settings.backup_mark import BEGAN_EMPTY, HAD_BACKUP, is_unrelated_to_backup
 from trimaran_settings.protections import named
-from trimaran_settings.record import selected_protections, void_record, write_record
+from trimaran_settings.record import read_required, selected_protections, void_record, write_record
 from trimaran_support.draining import drain_all
 
 if TYPE_CHECKING:
@@ -133,7 +133,14 @@ def optional_observers(node: Node) -> list[str]:
 
 
 def _record(config: NodeConfig, optional: list[str], log: Logger) -> None:
-    protecting = [name for name in selected_protections(config) if name not in optional]
+    selected = selected_protections(config)
+    protecting = [name for name in selected if name not in optional]
+    # The start was not refused, so each of these has a successor of its kind.
+    replaced = [name for name in read_required(config.data_dir) if "=" in name and name not in selected]
+    if names := [name for name in replaced if not name.endswith("=unnamed")]:
+        log.warning(
+            "protection_replaced", reason=f"this store had {', '.join(names)}, and this process has another instead"
+        )
     try:
         write_record(config, protecting)
     except OSError as error:

@@ -64,6 +64,8 @@ class SharedLogEngine:
     _cache: StateCache | None = None
 
     def configure(self, config: NodeConfig, plugins: Plugins, log: Logger) -> NodeConfig:  # noqa: ARG002
+        if is_used(config.data_dir):
+            log.warning("data_dir_unused", path=str(config.data_dir), next_step="`trimaran migrate` copies its keys")
         if config.state_cache_dir is not None:  # an embedding program may change its working directory
             config = replace(config, state_cache_dir=Path(config.state_cache_dir).absolute())
         # A member attends at a tick, and the log counts it as dead after a few seconds, whatever its settings.

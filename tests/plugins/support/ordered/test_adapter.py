@@ -161,6 +161,7 @@ def test_install_and_defragmentation_hold_only_a_small_part_in_memory(opened):
 
 def test_store_that_is_set_aside_keeps_its_folder(tmp_path):
     def run(name, **settings):
+        (tmp_path / "backup").mkdir(exist_ok=True)
         settings = settings or {"backup_url": tmp_path / "backup", "backup_restore": True}
         with trimaran.open_node_blocking(data_dir=tmp_path / name, storage=PLUGIN, **settings) as node:
             return node.increment("runs")

@@ -193,7 +193,7 @@ class Search:
             assert host.role is Role.HOST, "a program uses a host for commands"
             assert host.stop is not Step.EXIT, "a program uses a host that is exiting"
             assert host.memory.terms == world.files.terms, "a program uses a host without the terms in force"
-            assert turn.has_waited or (host.memory.terms, client.memory.terms) not in ADDS, "an addition is delayed"
+            assert (host.memory.terms, client.memory.terms) not in ADDS, "an addition is delayed"
 
     def _check_takeover(self, world, terms):
         if (number := world.files.host_lock) is not None:

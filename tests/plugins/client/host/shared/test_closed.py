@@ -39,6 +39,7 @@ def test_commands_use_a_closed_store_without_its_tasks_and_leave_its_settings(tm
     retention = {"auto_compaction_mode": "revision", "auto_compaction_retention": 1}
     with opening(data_dir="data", storage="lmdb", backup_url="backup", **encrypted, **retention) as store:
         revision = store.put("k", b"1").revision
+    record.forget(data, ["backup_url"])
     before = others()
     monkeypatch.chdir("/")
     with guest(data) as client:
@@ -86,7 +87,7 @@ def test_checks_of_a_closed_store_apply_or_fail_closed(tmp_path):
             client.get("other")
         with pytest.raises(errors.ApiError, match="only its program can check this write"):
             client.put("app/k", b"")
-    with open_node_blocking(data_dir=data, authorization=[lambda *_: None]):
+    with open_node_blocking(data_dir=data, authorization=[lambda *_: None], admission=[lambda _: None]):
         assert "does not share it" in refusal(data)
     assert "only its program has the setting authorization" in refusal(data)
     (data / "trimaran.settings").unlink()
@@ -168,11 +169,23 @@ def test_previous_release_can_open_the_store_after_a_command_or_a_program(tmp_pa
 
 
 @pytest.mark.long
-def test_only_a_write_to_a_closed_store_warns_that_it_is_not_backed_up(tmp_path, capfd):
-    with open_store_blocking(data := tmp_path / "data", backup_url=str(tmp_path / "backup")):
+def test_closed_store_with_a_backup_allows_only_reads_and_locks(tmp_path):
+    with open_store_blocking(data := tmp_path / "data", backup_url=str(tmp_path / "backup")) as store:
         command(data, "put k 1")
-    for words in ("get k", "list queues", "alarm list", "history k", "snapshot save saved.db"):
+        store.put("leased", b"", lease=(lease := store.lease_grant(3600).id))
+    for words in ("get k", "list queues", "alarm list", "history k", "snapshot save saved.db", "user list"):
         command(data, words)
-    assert "not backed up" not in capfd.readouterr().err
-    command(data, "put k 2")
-    assert "not backed up" in capfd.readouterr().err
+    for _ in range(2):
+        command(data, "lock nightly --ttl 1h --timeout 0 -- true")
+    with guest(data) as client:
+        for write in (
+            lambda: client.put("k", b"2"),
+            lambda: client.put("k", b"2", ttl_s=60),
+            lambda: client.put("k", b"2", lease=lease),
+            lambda: client.delete("k"),
+            lambda: client.lease_revoke(lease),
+            lambda: client.auth.role_add("role"),
+        ):
+            with pytest.raises(errors.ApiError, match="its backup would lack this write"):
+                write()
+        assert [kv.key for kv in client.get_prefix("")] == [b"k", b"leased"]

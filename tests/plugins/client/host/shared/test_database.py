@@ -13,7 +13,7 @@ import trio
 from tests.plugins.client.host.shared.hosts import has_host, holding, hosts, until
 from tests.plugins.order.server import one_postgres
 from tests.servers import require_tool
-from trimaran import errors, open_store, open_store_blocking
+from trimaran import ConfigError, errors, open_store, open_store_blocking
 from trimaran_encrypted.cipher import new_key
 from trimaran_encrypted.key_file import KeyFile, write_key_file
 
@@ -209,3 +209,19 @@ def test_reason_ends_with_a_successful_start(machine):
         machine.limit_connections(-1)
         with opening.result():
             assert "order_not_reached" not in machine.read("notices")
+
+
+def test_no_store_is_created_in_a_members_folder(machine):
+    machine.open().close()
+    with pytest.raises(ConfigError, match="in PostgreSQL"):
+        open_store_blocking(machine.data)
+    machine.open().close()
+
+
+@pytest.mark.parametrize(("evidence", "cause"), [("member", "data-dir"), ("other", "has a backup")])
+def test_no_store_is_created_in_the_database_beside_another(machine, tmp_path, evidence, cause):
+    backup = {"backup_url": str(tmp_path / "backup")}
+    open_store_blocking(tmp_path / evidence, **backup).close()
+    with pytest.raises(ConfigError, match=cause):
+        machine.open(**backup)
+    assert not machine.sql("SELECT FROM trimaran.snapshots")

@@ -99,12 +99,12 @@ BUGS = {
     ),
     "an addition waits": ((STANDING, "if adds and", "if not adds and"), ADDITION, "an addition is delayed"),
     "an optional observer counts as an addition": (
-        ("trimaran_host.shared.terms:Terms._adds", "*running.protections(), ", "*running.protections(waived), "),
+        ("trimaran_host.shared.terms:Terms.adds", "running.protections()", "running.protections(waived)"),
         ("optional", "optional and limit"),
         "a change does not wait",
     ),
     "a change counts as an addition": (
-        (STANDING, "adds and keeps_protections and (keeps_all or restores)", "True"),
+        (STANDING, "adds and keeps_protections and keeps_all", "True"),
         ("audit", "moved audit"),
         "a change does not wait",
     ),

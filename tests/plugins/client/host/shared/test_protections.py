@@ -1,4 +1,4 @@
-"""A process that omits a protection neither replaces the host nor changes the record; one that adds it takes over."""
+"""A process that omits a protection neither replaces the host nor starts one; one that adds it takes over."""
 
 import errno
 import json
@@ -7,22 +7,21 @@ import re
 import shlex
 import shutil
 import signal
-from contextlib import closing, nullcontext
+from contextlib import nullcontext, suppress
 from functools import partial
 from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
-import trio
 
 import trimaran
 from tests.compatibility.released.released_build import PREVIOUS_VERSION, previous_release
 from tests.plugins.client.embedded.programs import DEADLINE_S
-from tests.plugins.client.host.shared.hosts import guest, has_limit, holding, hosts, releases, replace_host, until
+from tests.plugins.client.host.shared.hosts import guest, has_limit, holding, hosts, releases, until
 from tests.plugins.tasks.backup.live import cli
 from trimaran import errors, open_node_blocking, open_store_blocking
 from trimaran.hooks.policy import Observer
-from trimaran_host.shared import attachment, decision
+from trimaran_host.shared import decision
 from trimaran_host.shared.differences import conflict
 from trimaran_host.shared.plan import make_plan
 from trimaran_host.shared.terms import Standing
@@ -52,7 +51,6 @@ def second(_):
 @pytest.fixture(autouse=True)
 def _in_folder(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(decision, "ADDING_S", DEADLINE_S)
 
 
 @pytest.fixture
@@ -136,27 +134,44 @@ def test_keyed_process_judges_a_keyless_host_only_once_that_serves():
     assert ([bool(each) for each in found], silent.standing(keyed.terms)) == ([False, True, False], Standing.ADDING)
 
 
-def test_backup_without_its_recorded_key_is_no_addition():
-    running, own = (make_plan("data", each).terms for each in ({}, {"backup_url": "b"}))
-    lacking = {(running.digest, name) for name in ("backup_url", "backup_key_file")}
-    assert own.standing(running, lacking) is Standing.PENDING
-
-
 @pytest.mark.long
-def test_recorded_protection_returns_whatever_else_the_shell_has_passed():
-    recorded(**LIMITS)
-    with open_store_blocking("data", max_txn_ops=4), open_store_blocking("data", max_txn_ops=8, **LIMITS) as app:
-        assert is_checked(app)
-
-
-@pytest.mark.long
-def test_paused_process_that_has_added_a_protection_does_not_keep_the_store_down(tmp_path, monkeypatch):
+def test_shell_starts_no_host_without_the_protection_of_a_paused_process(tmp_path, monkeypatch):
     monkeypatch.setattr(decision, "PATIENCE_S", 0)
-    with open_store_blocking("data") as app, holding(OPENING.replace(")", f", **{LIMITS})"), tmp_path) as script:
-        until(lambda: len(hosts(tmp_path / "data")) == 2)
-        script.send_signal(signal.SIGSTOP)
-        replace_host(tmp_path / "data")
-        assert not is_checked(app)
+    with holding(OPENING.replace(")", f", **{LIMITS})"), tmp_path) as app, open_store_blocking("data") as shell:
+        app.send_signal(signal.SIGSTOP)
+        os.kill(hosts(tmp_path / "data")[0], signal.SIGKILL)
+        with pytest.raises(errors.ApiError, match="has had admission=limits"):
+            shell.using(timeout_s=DEADLINE_S).get("k")
+        with open_store_blocking("data", **LIMITS):
+            until(lambda: serves(shell))
+            assert is_checked(shell)
+
+
+def serves(store):
+    with suppress(errors.ApiError):
+        return store.get("k") is None
+    return False
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("more", [{}, {"max_txn_ops": 4}], ids=["at once", "pending"])
+def test_process_whose_new_protection_cannot_start_gets_the_error(tmp_path, more):
+    with open_store_blocking("data", **more) as old:
+        with pytest.raises(trimaran.ConfigError, match="audit_log cannot be opened"):
+            open_store_blocking("data", audit_log="missing/audit.log", max_txn_ops=8)
+        old.put("k", b"")
+        (tmp_path / "missing").mkdir()
+        open_store_blocking("data", audit_log="missing/audit.log", max_txn_ops=8).close()
+
+
+@pytest.mark.long
+def test_reload_that_omits_the_quota_keeps_the_old_host(tmp_path, caplog):
+    with open_store_blocking("data", quota_backend_bytes=10**7):
+        new = open_store_blocking("data")
+    with new:
+        until(lambda: "has had quota_backend_bytes" in caplog.text)
+        new.put("k", b"")
+    assert len(hosts(tmp_path / "data")) == 1
 
 
 @pytest.mark.long
@@ -196,51 +211,12 @@ def test_open_shell_neither_delays_nor_ends_the_applications_protections(tmp_pat
 
 
 @pytest.mark.long
-def test_application_does_not_use_a_host_that_was_started_while_it_was_paused(tmp_path, monkeypatch, caplog):
-    monkeypatch.setattr(decision, "PATIENCE_S", 0)
-    program = f"""
-        from trimaran_host.shared import decision
-        decision.ADDING_S = 120
-        store = trimaran.open_store_blocking("data", timeout_s=120, client_options={{"dial_timeout_s": 120}}, **{LIMITS})
-        print("ready", flush=True); input()
-        store.get("k")
-        try: store.put("k", b"too long")
-        except trimaran.errors.RequestTooLarge: print(True, flush=True)
-        else: print(False, flush=True)
-    """
-    with holding(program, tmp_path) as app, open_store_blocking("data") as shell:
-        app.send_signal(signal.SIGSTOP)
-        replace_host(tmp_path / "data")
-        assert not is_checked(shell)
-        until(lambda: "protection_omitted reason=this store had admission=limits" in caplog.text)
-        app.send_signal(signal.SIGCONT)
-        app.stdin.write(b"\n")
-        app.stdin.flush()
-        assert app.stdout.readline() == b"True\n"
-
-
-@pytest.mark.long
-def test_no_dial_reaches_the_unprotected_host_while_its_successor_starts(monkeypatch):
-    async def launch(plan, run, lock, **_):
-        with lock:
-            steps.append(app.turn(decision.Role.PROGRAM))
-
-    monkeypatch.setattr(decision, "ADDING_S", 1e9)
-    with open_store_blocking("data"), closing(attachment.Attachment(make_plan("data", LIMITS))) as app:
-        monkeypatch.setattr(attachment, "launch", launch)
-        steps = []
-        trio.run(app.join, DEADLINE_S)
-    assert steps == [decision.Step.WAIT]
-
-
-@pytest.mark.long
 def test_reload_removes_a_protection_after_the_command_that_its_warning_names(caplog):
     with open_store_blocking("data", **LIMITS) as old, open_store_blocking("data") as new:
         follow_advice(until(lambda: caplog.text))
         assert is_checked(new)
         old.close()
         until(lambda: not is_checked(new))
-    assert "protection_omitted" not in caplog.text
 
 
 @pytest.mark.long
@@ -309,24 +285,77 @@ def test_reload_from_the_previous_release_and_back(tmp_path, settings):
 
 @pytest.mark.long
 @pytest.mark.parametrize("opening", [open_node_blocking, open_store_blocking])
-def test_script_runs_with_what_it_passes_and_leaves_the_record(tmp_path, caplog, opening):
+def test_script_is_refused_and_leaves_the_record(tmp_path, opening):
     data, policy = tmp_path / "data", tmp_path / "policy.toml"
     policy.write_text('[roles.app]\nembedded = true\nallow = [{prefix = "k", access = "readwrite"}]')
     opening(data_dir=data, authorization="policy", policy_file=policy, audit_log="audit.log", **LIMITS).close()
-    with opening(data_dir=data) as script:
-        script.put("other", b"too long")
-    assert "this store had authorization=policy, admission=limits, audit_log" in caplog.text
+    before = files(data)
+    with pytest.raises(
+        trimaran.ConfigError, match="has had authorization=policy, admission=limits, audit_log"
+    ) as refused:
+        opening(data_dir=data)
+    assert files(data) == before
     with guest(data) as client:
         assert is_checked(client)
         with pytest.raises(errors.PermissionDenied):
             client.put("forbidden", b"")
     assert "forbidden" in (tmp_path / "audit.log").read_text()
-    follow_advice(caplog.text)
-    caplog.clear()
+    follow_advice(str(refused.value))
     with guest(data) as client:
         client.put("forbidden", b"too long")
     opening(data_dir=data).close()
-    assert "omitted" not in caplog.text
+
+
+def files(folder):
+    return {path: path.read_bytes() for path in folder.iterdir() if path.is_file()}
+
+
+def refusal_of(**settings):
+    with pytest.raises(trimaran.ConfigError) as refused:
+        recorded(**settings)
+    return str(refused.value)
+
+
+@pytest.mark.parametrize(
+    ("name", "value"),
+    [
+        ("quota_backend_bytes", 10**7),
+        ("auto_compaction_retention", 0),
+        ("auto_compaction_retention", "1h"),
+        ("auto_compact_when_full", False),
+    ],
+)
+def test_limit_is_required_until_it_is_forgotten(name, value):
+    recorded(**{name: value})
+    advice = refusal_of()
+    assert f"has had {name}," in advice
+    follow_advice(advice)
+    assert name not in record.read_record(Path("data")).settings
+    assert not recorded().limits
+
+
+def test_limit_may_change_and_a_record_of_0_8_has_its_limits(tmp_path):
+    recorded(quota_backend_bytes=10**7, auto_compaction_retention="1h")
+    older = recorded(quota_backend_bytes=10**8, auto_compaction_retention="2h")._asdict()
+    del older["limits"]
+    (tmp_path / "data" / record.FILE).write_text(json.dumps(older))
+    assert "has had quota_backend_bytes, auto_compaction_retention," in refusal_of()
+
+
+def test_server_is_refused_on_a_programs_directory():
+    recorded(**LIMITS)
+    with pytest.raises(AssertionError, match="has had admission=limits"):
+        cli("serve", "--data-dir", "data", "--listen-client-urls", "http://127.0.0.1:0")
+
+
+@pytest.mark.parametrize("opening", [open_node_blocking, open_store_blocking])
+@pytest.mark.parametrize(("folder", "cause"), [("prod", "cluster's folder"), ("prod/client", "client profile")])
+def test_no_store_is_created_in_a_folder_of_a_cluster(tmp_path, opening, folder, cause):
+    cli("cluster", "init", "prod")
+    before = sorted(tmp_path.rglob("*"))
+    with pytest.raises(trimaran.ConfigError, match=cause):
+        opening(data_dir=folder)
+    assert sorted(tmp_path.rglob("*")) == before
 
 
 def recorded(**settings):
@@ -339,7 +368,6 @@ def recorded(**settings):
 @pytest.mark.parametrize("required", [True, False])
 def test_command_changes_no_key_without_a_required_observer(tmp_path, required):
     recorded(observers=[Observer(first, required=required)])
-    recorded()
     with guest(tmp_path / "data") as client:
         assert client.get("k") is None
         if required:
@@ -349,50 +377,52 @@ def test_command_changes_no_key_without_a_required_observer(tmp_path, required):
             client.put("k", b"")
 
 
-def test_record_replaces_a_swapped_check_and_keeps_an_omitted_one(caplog):
+def test_swapped_check_replaces_the_recorded_one_but_not_two(caplog):
     assert recorded(admission=[first]).incomplete == ["admission"]
-    assert (recorded(**LIMITS).protections, recorded().incomplete) == (["admission=limits"], [])
+    assert recorded(**LIMITS).protections == ["admission=limits"]
     assert f"protection_replaced reason=this store had admission={__name__}.first" in caplog.text
     recorded(admission=[first, "limits"], plugin_options=LIMITS["plugin_options"])
-    assert recorded(admission=[second]).protections == [
-        f"admission={__name__}.second",
-        f"admission={__name__}.first",
-        "admission=limits",
-    ]
+    assert f"has had admission={__name__}.first, admission=limits" in refusal_of(admission=[second])
+
+
+def test_only_a_required_observer_replaces_a_required_one():
+    recorded(observers=[Observer(first, required=True)])
+    assert "has had observers=" in refusal_of(observers=[Observer(second)])
+    assert recorded(observers=[Observer(second, required=True)]).protections == [f"observers={__name__}.second"]
 
 
 def test_record_keeps_the_order_of_the_authorizers(tmp_path):
     (policy := tmp_path / "policy.toml").write_text("[roles.app]\nembedded = true\nadmin = true")
     for chain in ("policy", "policy,rbac", "rbac,policy"):
-        recorded(authorization=chain, policy_file=policy)
-        assert recorded().settings["authorization"] == chain
+        assert recorded(authorization=chain, policy_file=policy).settings["authorization"] == chain
 
 
-def test_record_of_the_previous_release_keeps_its_unnamed_checks(tmp_path, caplog):
-    older = recorded(authorization=[lambda *_: None], admission=[first], audit_log="audit.log")._asdict()
+def test_record_of_0_6_requires_its_unnamed_checks(tmp_path):
+    settings = {"authorization": [lambda *_: None], "admission": [first], "audit_log": "audit.log"}
+    older = recorded(**settings)._asdict()
     del older["protections"]
     (tmp_path / "data" / record.FILE).write_text(json.dumps(older))
-    kept = recorded()
-    assert (kept.incomplete, kept.settings["observers"]) == (["admission", "authorization"], "audit")
-    caplog.clear()
-    recorded(authorization=[lambda *_: None], admission=[first], audit_log="audit.log")
-    assert "omitted" not in caplog.text
+    assert "admission=unnamed" in refusal_of()
+    recorded(**settings)
 
 
 def test_full_disk_erases_no_protection(tmp_path, monkeypatch):
     recorded(**LIMITS)
     with monkeypatch.context() as full:
         full.setattr(record, "replace_file", Mock(side_effect=OSError(errno.ENOSPC, "full")))
-        open_node_blocking(data_dir="data", max_txn_ops=8).close()
-    with pytest.raises(trimaran.ConfigError, match="could not record"):
+        open_node_blocking(data_dir="data", max_txn_ops=8, **LIMITS).close()
+    follow_advice(refusal_of())
+    with pytest.raises(trimaran.ConfigError, match="is outdated"):
         record.read_record(tmp_path / "data")
-    assert recorded().settings["plugin_options"] == LIMITS["plugin_options"]
+    assert recorded().protections == []
 
 
-def test_damaged_record_is_replaced_with_a_warning(tmp_path, caplog):
+def test_damaged_record_is_refused_until_it_is_deleted(tmp_path):
     recorded(**LIMITS)
-    (tmp_path / "data" / record.FILE).write_text("[")
-    assert (recorded().protections, "protections_unknown" in caplog.text) == ([], True)
+    (path := tmp_path / "data" / record.FILE).write_text("[")
+    assert "Delete it" in refusal_of(**LIMITS)
+    path.unlink()
+    assert recorded(**LIMITS).protections == ["admission=limits"]
 
 
 def test_forget_refuses_an_unknown_name(tmp_path):
@@ -402,31 +432,14 @@ def test_forget_refuses_an_unknown_name(tmp_path):
     assert record.read_protections(tmp_path / "data") == ["admission=limits"]
 
 
-@pytest.mark.long
-def test_process_without_the_recorded_key_uploads_nothing(tmp_path, caplog):
-    def files():
-        return {path: path.read_bytes() for path in tmp_path.glob("backup/*/*")}
-
+def test_process_without_the_recorded_key_is_refused():
     cli("encryption", "add-key", "backup.key")
-    keyed = {"backup_url": "backup", "backup_key_file": "backup.key"}
-    recorded(**keyed)
-    before = files()
-    with open_node_blocking(data_dir="data", backup_url="backup") as node:
-        node.put("k", b"secret")
-    with open_store_blocking("data", backup_url="backup") as script:
-        script.put("other", b"secret")
-        assert (files(), caplog.text.count("nothing is uploaded without its backup_key_file")) == (before, 2)
-        open_store_blocking("data", **keyed).close()
-        script.put("later", b"secret")
-    assert files() != before
-    assert not any(b"secret" in each for each in files().values())
+    recorded(backup_url="backup", backup_key_file="backup.key")
+    assert "has had backup_key_file" in refusal_of(backup_url="backup")
 
 
-def test_forgotten_backup_still_belongs_to_its_store(caplog):
+def test_forgotten_backup_still_belongs_to_its_store():
     recorded(backup_url="backup")
+    follow_advice(refusal_of())
     recorded()
-    follow_advice(caplog.text)
-    caplog.clear()
-    recorded()
-    recorded(backup_url="backup", backup_restore=True)
-    assert "omitted" not in caplog.text
+    assert recorded(backup_url="backup", backup_restore=True).protections == ["backup_url"]
