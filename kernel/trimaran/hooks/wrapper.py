@@ -71,8 +71,8 @@ class WrapperPlugin:
 
     `changes_format`: what it stores cannot be read without it. The data directory then records its name, and is refused
     with any other list of such wrappers. It is not applied to stores that keep nothing on disk.
-    `encrypts`: wrappers do not apply to the continuous backup. So if this is True, a backup without a key is refused. If it
-    is None and the wrapper changes the format, such a backup causes a warning.
+    `encrypts`: wrappers do not apply to the continuous backup. So if this is True, a backup without a key is refused. The
+    same applies if it is None and the wrapper changes the format.
     """
 
     name: str

@@ -47,7 +47,7 @@ def _show(plugin_options: Mapping[str, Mapping[str, Any]], form: str, **flags: A
     node, _, report = checked_settings(ctx, plugin_options, flags)
     for line in report.unused:
         click.echo(f"ignored: {line}", err=True)
-    for line in filter(None, (*report.doubtful, report.plain_backup)):
+    for line in report.doubtful:
         click.echo(f"warning: {line}", err=True)
     if report.invalid:
         raise click.ClickException("\n".join(report.invalid))

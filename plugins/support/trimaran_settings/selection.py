@@ -40,21 +40,18 @@ class OptionsReport(NamedTuple):
 
     `unused`: settings without effect. `invalid`: errors that `config show` refuses. A member only logs them, because
     it may never need the plugin, and configurations that have always started must keep starting.
-    `doubtful`: values that are followed, but may be mistakes. `plain_backup`: why the backup may expose encrypted data.
+    `doubtful`: values that are followed, but may be mistakes.
     """
 
     unused: list[str]
     invalid: list[str]
     doubtful: tuple[str, ...] = ()
-    plain_backup: str = ""
 
     def log_to(self, log: Logger) -> None:
         for line in self.unused:
             log.warning("not followed", setting=line)
         for line in self.doubtful:
             log.warning("doubtful_setting", reason=line)
-        if self.plain_backup:
-            log.warning("backup_not_encrypted", reason=self.plain_backup, next_step=_KEY_ADVICE)
         for line in self.invalid:
             log.warning("invalid_plugin_options", reason=line, next_step="correct or remove them, then restart")
 
@@ -86,17 +83,21 @@ def check_options(config: NodeConfig, plugins: Plugins) -> OptionsReport:
             except PluginError as error:
                 report.invalid.append(str(error))
     _check_certificate_rules(config)
-    return report._replace(plain_backup=_check_backup_key(config, plugins))
+    _check_backup_key(config, plugins)
+    return report
 
 
-def _check_backup_key(config: NodeConfig, plugins: Plugins) -> str:
-    """Refuse a plain backup if a wrapper encrypts; return a warning if one might. Backups bypass the wrappers."""
+def _check_backup_key(config: NodeConfig, plugins: Plugins) -> None:
+    """Refuse a plain backup if a wrapper encrypts, or might. Backups bypass the wrappers."""
     wrappers = encrypting_wrappers(config, plugins) if has_plain_backup(config) else []
     for each in wrappers:
         if each.encrypts and each.name != "encrypted":  # that one reports its missing key itself
             raise ConfigError(f"the wrapper {each.name} encrypts the data, but the backup has no key: {_KEY_ADVICE}")
-    names = ", ".join(each.name for each in wrappers if not each.encrypts)
-    return names and f"the backup is not encrypted, and the wrapper {names} does not say whether it encrypts the data"
+        if each.encrypts is None:
+            raise ConfigError(
+                f"the wrapper {each.name} may encrypt the data, but the backup has no key: {_KEY_ADVICE}. A wrapper that "
+                "does not encrypt declares that with encrypts=False"
+            )
 
 
 def _check_certificate_rules(config: NodeConfig) -> None:

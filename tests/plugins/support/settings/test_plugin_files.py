@@ -271,20 +271,18 @@ def test_plugins_command_describes_the_options(monkeypatch):
     assert "allows all. Options: bindpw (secret), sort_key, search_path, rules\n" in cli("plugins")
 
 
-def test_backup_without_a_key_is_refused_beside_a_wrapper_that_encrypts():
-    settings = {"data_dir": "data", "wrappers": write("sealed.py", sources.wrapper(True)), "backup_url": "archive"}
-    with pytest.raises(ConfigError, match="sealed encrypts the data, but the backup has no key"):
+@pytest.mark.parametrize("encrypts", [True, None])
+def test_backup_without_a_key_is_refused_beside_a_wrapper_that_may_encrypt(encrypts):
+    settings = {"data_dir": "data", "wrappers": write("sealed.py", sources.wrapper(encrypts)), "backup_url": "archive"}
+    with pytest.raises(ConfigError, match="sealed (encrypts|may encrypt) the data, but the backup has no key"):
         open_node_blocking(**settings, backup_restore=True)
     assert os.listdir() == ["sealed.py"]
     cli("encryption", "add-key", "backup.key")
     open_node_blocking(**settings, backup_key_file="backup.key").close()
 
 
-@pytest.mark.parametrize("encrypts", [None, False])
-def test_log_and_doctor_warn_of_a_wrapper_that_does_not_say(encrypts, caplog):
-    settings = {"wrappers": write("sealed.py", sources.wrapper(encrypts)), "listen_client_urls": "http://127.0.0.1:0"}
+def test_wrapper_that_does_not_encrypt_needs_no_backup_key():
+    settings = {"wrappers": write("sealed.py", sources.wrapper(False)), "listen_client_urls": "http://127.0.0.1:0"}
     with open_node_blocking(data_dir="data", backup_url="archive", **settings) as node:
-        flags = ["--endpoints", node.client_urls[0], "--skip", "syncs,elections"]
-        output = cli("doctor", *flags, code=int(encrypts is None))
-    assert ("backup_not_encrypted" in caplog.text) == ("the backup is not encrypted" in output) == (encrypts is None)
+        output = cli("doctor", "--endpoints", node.client_urls[0], "--skip", "syncs,elections")
     assert re.search(r"Plugins \(sha256:\w+\): wrapper.sealed\n", output)

@@ -59,8 +59,3 @@ def test_new_version_or_path_is_pending_and_not_a_conflict(change, caplog):
             assert "The change is pending" in caplog.text
         until(lambda: len(hosts(Path("data"))) == 2)
         assert new.get("k").value == b"v"
-
-
-def test_program_is_warned_of_a_wrapper_that_may_encrypt(caplog):
-    with open_store_blocking("data", wrappers=write("sealed.py", sources.wrapper(None)), backup_url="archive"):
-        until(lambda: "backup_not_encrypted" in caplog.text)
