@@ -23,7 +23,7 @@ from typing import Final, NamedTuple
 
 import trio
 
-from trimaran.disk.datadir import check_no_failed_restore, is_used, open_data_dir
+from trimaran.disk.datadir import check_finished, check_no_failed_restore, is_used, open_data_dir
 from trimaran.hooks.loader import Plugins, make_options
 from trimaran.hooks.log import Logger
 from trimaran.hooks.storage import StorageError
@@ -34,6 +34,7 @@ from trimaran_backup.catalog import Target, has_snapshot
 from trimaran_backup.claims import Root
 from trimaran_backup.destination import Destination, listing
 from trimaran_backup.errors import ArchiveError
+from trimaran_backup.files import read_head
 from trimaran_backup.guard import after_swap, without_restore
 from trimaran_backup.latest import LatestFolder, latest_folder, require_no_backup_aside
 from trimaran_backup.launcher import Launcher
@@ -79,6 +80,8 @@ class BackupStart:
         key_file = self._options.key_file or store.get("key_file") or store.get("key-file")
         self._key_file = Path(key_file) if key_file else None
         self._gate = WriteGate() if self._options.restore and not facts.is_clustered else None
+        #: The revision at which the store's own folder ends, if `serving` has to compare the store with that.
+        self._archived_revision: int | None = None
 
     async def check(self) -> None:
         """Raises the errors of `prepare` that a running store can foresee, and changes nothing."""
@@ -130,6 +133,9 @@ class BackupStart:
         elif self._is_new and self._is_in_cluster:
             await self._require_directory()
         elif self._is_new and self._keeps_data:  # now, while the directory can still take a restore
+            check_no_failed_restore(config.data_dir)  # these are the nearer causes, and have other remedies
+            with suppress(OSError):  # it does not exist yet, or opening it reports the error
+                check_finished(config.data_dir)
             await trio.to_thread.run_sync(self._refuse_creation, abandon_on_cancel=True)
         if self._gate is None and (self._keeps_data or not self._has_own_log):
             config = replace(config, before_creation=self._refuse_creation)
@@ -137,8 +143,10 @@ class BackupStart:
             await self._refuse_old_copy()
         if self._gate is None:
             config = without_restore(config)
+        if config.write_gate is not None:  # it accepts no writes, and must start for its remaining clients
+            self._archived_revision = None
         self._ownership = self._own(read_tenure(config.data_dir))
-        self._ownership.is_frozen = (
+        self._ownership.is_frozen = self._archived_revision is not None or (
             config.write_gate is not None and self._ownership.tenure.state is not TenureState.DISPLACED
         )
         if self._gate is not None:
@@ -151,7 +159,13 @@ class BackupStart:
 
     @asynccontextmanager
     async def serving(self, node: Node) -> AsyncIterator[None]:
-        """Run the standby, if any. The block begins once the store has claimed the archive, or is known to wait."""
+        """Run the standby, if any. The block begins once the store has claimed the archive, or is known to wait.
+
+        Raises ConfigError if the store turns out to lack writes that its own folder has.
+        """
+        if self._archived_revision is not None:
+            self._require_revision(node.status().revision, self._archived_revision)
+            self._ownership.is_frozen = False
         if self._gate is None or self._gate.is_open or self._gate.is_refusing:
             yield
             return
@@ -238,11 +252,30 @@ class BackupStart:
             return
         ownership, is_old_copy = self._own(tenure), False
         with trio.move_on_after(_LISTING_S), suppress(ArchiveError):  # a store with data starts without its archive
-            is_old_copy = ownership.is_old_copy(await trio.to_thread.run_sync(ownership.look, abandon_on_cancel=True))
+            root = await trio.to_thread.run_sync(ownership.look, abandon_on_cancel=True)
+            is_old_copy = ownership.is_old_copy(root)
+            folder_name = root.folders.get(tenure.folder_id)
+            if not is_old_copy and folder_name and root.claim_of(tenure.folder_id):
+                folder = self._destination.folder(str(folder_name))
+                if head := await trio.to_thread.run_sync(read_head, folder, abandon_on_cancel=True):
+                    self._archived_revision = head.end.revision
         if is_old_copy:
             raise ConfigError(
                 f"{self._config.data_dir} is an older copy of the store whose backup is in {self._options.url}. To load "
                 "the newer data, pass backup_restore. To keep this copy, give it another backup_url"
+            )
+
+    def _require_revision(self, revision: int, archived_revision: int) -> None:
+        """Refuse a copy of a running store that was killed later. The two have the same claim, so only this differs.
+
+        A store's revision is known only once it has replayed its log. Its task stays frozen until then.
+        A restored or salvaged store has no folder yet, and a forced one leaves its folder at its first start.
+        """
+        if revision < archived_revision:
+            raise ConfigError(
+                f"{self._config.data_dir} is an older copy of the store whose backup is in {self._options.url}: it has "
+                f"revision {revision}, and the backup has {archived_revision}. To load the newer data, move the directory "
+                "away, and pass backup_restore. To keep this copy, give it another backup_url"
             )
 
     def _require_no_archive(self) -> None:
@@ -369,10 +402,10 @@ def restore_if_needed(
         if is_used(config.data_dir):
             return None
         check_no_failed_restore(config.data_dir)
+        destination: Destination = open_destination(url, must_exist=True)
+        root = Root(listing(destination))  # first, so that a missing archive leaves no data directory behind
         with staged(config.data_dir, config.wal_dir) as made:
             problems: list[str] = []
-            destination: Destination = open_destination(url, must_exist=True)
-            root = Root(listing(destination))
             if (latest := latest_folder(destination, root, problems.append, may_wait=may_wait)) is None:
                 require_no_backup_aside(destination, root)
                 return None

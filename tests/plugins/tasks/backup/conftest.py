@@ -8,6 +8,7 @@ from trimaran_host.shared import restore_check
 def quick_archive(tmp_path, monkeypatch):
     """For overlapping.py: heartbeats and polls are frequent, and no limit runs out unless a test lowers it."""
     monkeypatch.chdir(tmp_path)
+    (tmp_path / "backup").mkdir()
     monkeypatch.setattr(archiver, "STOP_S", 200.0)
     monkeypatch.setattr(archiver, "RETRY_PAUSES_S", (0.0, 0.0))
     monkeypatch.setattr(starting, "_LISTING_S", 200.0)

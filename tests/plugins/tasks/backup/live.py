@@ -3,6 +3,7 @@
 import re
 import time
 from contextlib import contextmanager
+from unittest.mock import patch
 from urllib.request import urlopen
 
 from click.testing import CliRunner
@@ -75,10 +76,25 @@ def logged(caplog, event):
     return [record.getMessage() for record in caplog.records if f": {event} " in record.getMessage()]
 
 
+def contents(folder):
+    """Everything below the folder, to show that nothing has changed."""
+    return {path: path.is_file() and path.read_bytes() for path in folder.rglob("*")}
+
+
 def remove_claims(url):
     """Leave the archive as release 0.6 would have written it."""
     for note in [path for kind in ("claim", "closed", "aside") for path in url.glob(f"{kind}-*")]:
         note.unlink(missing_ok=True)
+
+
+def overlooking_the_backup():
+    """A store that opens in this block is created beside a backup, as in release 0.8, or before the first snapshot."""
+    return patch("trimaran_backup.starting.has_snapshot", return_value=False)
+
+
+def slow_first_listing():
+    """A store that opens in this block gets no listing in time, so it starts without comparing itself with its archive."""
+    return patch("trimaran_backup.starting._LISTING_S", 0.0)
 
 
 @contextmanager

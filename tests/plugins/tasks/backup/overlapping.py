@@ -3,6 +3,7 @@
 import threading
 from contextlib import contextmanager
 
+from tests.plugins.tasks.backup.live import overlooking_the_backup
 from trimaran import open_node_blocking
 from trimaran_backup import keeper
 
@@ -16,6 +17,12 @@ def node(name, **settings):
 def run(name, **settings):
     with node(name, **settings) as store:
         return store.increment("runs")
+
+
+def run_unrelated(name):
+    """Run a store that begins empty, although the archive has a backup."""
+    with overlooking_the_backup():
+        return run(name, backup_restore=False)
 
 
 @contextmanager

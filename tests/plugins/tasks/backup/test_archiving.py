@@ -18,6 +18,7 @@ from tests.plugins.tasks.backup.live import (
     newest_catalog,
     observed,
     restored,
+    slow_first_listing,
     snapshots,
 )
 from tests.system.cluster.harness import wait_for
@@ -82,6 +83,7 @@ def test_gap_is_reported_and_starts_a_full_snapshot(tmp_path, url, caplog, monke
     monkeypatch.setattr(recent_entries, "BYTES_MAX", 500_000)
     with archiving(tmp_path / "data", url):
         archived(url)
+    cli("forget", tmp_path / "data", "backup_url")
     with open_node_blocking(data_dir=tmp_path / "data") as node:
         for _ in range(10):
             node.put("k", bytes(100_000))
@@ -180,11 +182,12 @@ def test_by_default_changes_are_uploaded_in_time_to_be_at_most_ten_seconds_behin
 
 
 def test_member_stops_while_the_destination_hangs(tmp_path, url, monkeypatch):
+    archiving(tmp_path / "data", url).close()  # only a store that has data starts without a listing
     hanging, released = threading.Event(), threading.Event()
     monkeypatch.setattr(directory.Directory, "pages", lambda _: hanging.set() or (released.wait() and iter(())))
     monkeypatch.setattr("trimaran_backup.archiver.STOP_S", 0.1)
     try:
-        with archiving(tmp_path / "data", url) as node:
+        with slow_first_listing(), archiving(tmp_path / "data", url) as node:
             assert hanging.wait(30)
             assert (metrics(node)["active"], metrics(node)["newest_timestamp_seconds"]) == (1, 0)
     finally:
@@ -233,6 +236,7 @@ def test_cluster_with_the_same_id_and_another_history_gets_its_own_folder(tmp_pa
         node.put("k", b"common")
     if method == "copy":
         shutil.copytree(data, other)
+        cli("forget", other, "backup_url")
     with archiving(data, url) as node:
         node.put("k", b"first")
         archived(url)
@@ -242,7 +246,7 @@ def test_cluster_with_the_same_id_and_another_history_gets_its_own_folder(tmp_pa
     with open_node_blocking(data_dir=other) as node:
         for _ in range(20):  # beyond the end of the archive
             node.put("k", b"second")
-    with archiving(other, url) as node:
+    with slow_first_listing(), archiving(other, url) as node:
         archived(url)
         second = observed(node)
     assert len(logged(caplog, "backup_new_history")) == 1

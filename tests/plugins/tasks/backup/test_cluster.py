@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.plugins.tasks.backup.live import archived, newest_catalog, restored, snapshots
+from tests.plugins.tasks.backup.live import archived, archiving, contents, newest_catalog, restored, snapshots
 from tests.system.cluster.harness import cluster_of, wait_for
 from tests.system.cluster.history import eventually
 from tests.system.soak.combination import Combination, cluster_with
@@ -32,7 +32,7 @@ def test_new_leader_continues_the_archive_of_a_killed_one_without_a_gap(tmp_path
 
 @pytest.mark.parametrize("order", ["together", "followers first", "one follower, after a crash of the others"])
 def test_clean_stop_of_all_members_archives_the_last_changes(tmp_path, order):
-    url = tmp_path / "archive"
+    (url := tmp_path / "archive").mkdir()
     with cluster_of(3, "--backup-url", str(url), "--backup-interval", "1h") as cluster:
         wait_for("the first snapshot", lambda: (catalog := newest_catalog(url)) and catalog.is_complete)
         leader = cluster.wait_leader()
@@ -46,3 +46,39 @@ def test_clean_stop_of_all_members_archives_the_last_changes(tmp_path, order):
         for name in names:
             (cluster.wait_exit if order == "together" else cluster.terminate)(name)
     assert restored(url, tmp_path / "restored")[0] == revision
+
+
+@pytest.mark.parametrize("state", ["new", "auto"])
+def test_late_member_of_a_new_cluster_starts_beside_the_snapshot_of_the_others(tmp_path, state):
+    """With `auto`, a new cluster needs all of its members, so the late one is a member that has lost its disk."""
+    flags = ("--backup-url", str(tmp_path), "--backup-interval", "0.2s", "--initial-cluster-state", state)
+    with cluster_of(3, *flags, start=False) as cluster:
+        cluster.start(["m1", "m2"] if state == "new" else None)
+        if state == "auto":
+            cluster.kill("m3")
+            cluster.wipe("m3")
+        revision = eventually("a write", lambda: cluster.client("m1").put(b"k", b"v")).header.revision
+        archived(tmp_path)
+        cluster.start(["m3"])
+        cluster.wait_applied(revision)
+
+
+@pytest.mark.parametrize("state", ["new", "auto"])
+def test_new_cluster_beside_a_backup_is_refused_and_starts_with_another_url(tmp_path, state):
+    url = tmp_path / "archive"
+    with archiving(tmp_path / "lost", url) as node:
+        node.put("k", b"v")
+    before = contents(url)
+    with cluster_of(3, "--backup-url", str(url), "--initial-cluster-state", state, start=False) as cluster:
+        processes = {name: cluster.launch(name).process for name in cluster.names}
+        # With `auto`, the last members may wait for the ones that have been refused.
+        refused = wait_for("a refusal", lambda: [name for name, each in processes.items() if each.poll()], 60)
+        for name in cluster.names if state == "new" else refused:
+            assert cluster.wait_exit(name, 60) == 1
+            assert "has a backup: restore it with `trimaran cluster restore`" in cluster.members[name].log_text
+        cluster.kill(*cluster.names)
+        assert not [name for name, each in cluster.members.items() if "bootstrapped" in each.log_text]
+        assert contents(url) == before
+        (tmp_path / "another").mkdir()
+        cluster.flags += ["--backup-url", str(tmp_path / "another")]
+        cluster.start()

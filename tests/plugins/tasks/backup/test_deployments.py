@@ -57,7 +57,7 @@ def test_late_standby_takes_over_only_for_a_write_and_after_a_new_one_could(even
         (OWNERSHIP + "contend", "has_waiting_write and ", "False and ", LATE),
         (OWNERSHIP + "contend", "if self.is_outdated(root)", "if False", ORDERLY),
         (OWNERSHIP + "_claim", "set(after.claims) - {claim, *root.claims}", "False", ORDERLY),
-        (OWNERSHIP + "is_behind", "is_old_copy or ", "", ORDERLY),
+        (OWNERSHIP + "is_behind", "self.is_old_copy(root)", "False", ORDERLY),
         (
             "trimaran_backup.superseded:_has_expired",
             "old.tip.revision <= contained_revision",

@@ -76,6 +76,7 @@ def test_ages_add_up_across_members_and_exclude_downtime():
 
 def test_no_series_of_clock_jumps_expires_a_file(tmp_path, url, monkeypatch):
     """In a cluster, which a learner is enough for."""
+    url.mkdir()
     with open_node_blocking(data_dir=tmp_path / "data", **(peers := peer_settings())) as node:
         node.cluster.add([f"http://127.0.0.1:{free_port()}"], learner=True)
     for days in (0, -365, *range(0, 360, 30)):

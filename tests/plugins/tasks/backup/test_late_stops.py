@@ -11,7 +11,7 @@ import pytest
 from tests.plugins.client.embedded.programs import DEADLINE_S
 from tests.plugins.client.host.shared.hosts import replace_host, until
 from tests.plugins.tasks.backup.live import archived, cli, logged, newest_catalog
-from tests.plugins.tasks.backup.overlapping import AUTO, cut_off, node, run
+from tests.plugins.tasks.backup.overlapping import AUTO, cut_off, node, run, run_unrelated
 from trimaran import connect_blocking, errors, open_store_blocking
 from trimaran.node import WriteGate
 from trimaran_backup import ownership, standby, starting
@@ -164,7 +164,7 @@ def test_standby_of_an_earlier_point_gives_up_and_says_so(tmp_path):
 
 
 def test_status_marks_the_current_folder(tmp_path):
-    run("first"), run("second"), run("job", backup_restore=False)
+    run("first"), run("second"), run_unrelated("job")
     assert [each["current"] for each in json.loads(cli("backup", "status", "backup", "-w", "json").stdout)] == [
         False,
         True,

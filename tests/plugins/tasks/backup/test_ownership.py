@@ -18,8 +18,8 @@ from tests import servers
 from tests.compatibility.released.released_build import previous_release
 from tests.plugins.client.embedded.programs import DEADLINE_S
 from tests.plugins.client.host.shared.hosts import holding, hosts, replace_host, until
-from tests.plugins.tasks.backup.live import archived, cli, logged, newest_catalog, remove_claims
-from tests.plugins.tasks.backup.overlapping import AUTO, cut_off, node, run
+from tests.plugins.tasks.backup.live import archived, cli, logged, newest_catalog, remove_claims, slow_first_listing
+from tests.plugins.tasks.backup.overlapping import AUTO, cut_off, node, run, run_unrelated
 from trimaran import StorageError, errors, open_node_blocking, open_store_blocking
 from trimaran.api.messages import Member
 from trimaran.node import WriteGate
@@ -132,7 +132,7 @@ def test_interrupted_swap_is_finished_by_any_start(tmp_path, monkeypatch):
                 node(name).close()
             except StorageError:
                 assert not left
-        with open_node_blocking(data_dir=name) as plain:
+        with node(name, backup_restore=False) as plain:
             assert plain.get("runs").value == b"%d" % runs
 
 
@@ -142,17 +142,29 @@ def test_owner_starts_while_its_archive_is_unreachable(monkeypatch):
     assert run("data") == 2
 
 
-def test_read_only_archive_does_not_prevent_a_start(monkeypatch, caplog):
+def test_standby_of_a_full_archive_serves_reads_and_continues_once_it_can_claim(monkeypatch):
+    def create_unless_full(folder, name, create=Directory.create):
+        if not has_space.is_set():
+            refused.append(name)
+            raise ArchiveError("the bucket is full")
+        return create(folder, name)
+
     run("old")
-    with monkeypatch.context() as patched:
-        patched.setattr(Directory, "create", Mock(side_effect=ArchiveError("the bucket is full")))
-        assert (run("new"), len(logged(caplog, "backup_not_claimed"))) == (2, 1)
-    assert [run("new"), run("third")] == [3, 4]
+    has_space, refused = threading.Event(), []
+    monkeypatch.setattr(Directory, "create", create_unless_full)
+    with node("new") as new:
+        until(lambda: len(refused) > 5)
+        assert new.get("runs").value == b"1"
+        with pytest.raises(errors.DeadlineExceeded, match="cannot take over the backup: the bucket is full"):
+            new.using(timeout_s=0.2).put("runs", b"100")
+        has_space.set()
+        assert new.using(timeout_s=DEADLINE_S).increment("runs") == 2
+    assert run("third") == 3
 
 
 def test_unrelated_store_gets_its_own_folder_and_never_becomes_current(caplog):
     run("first")
-    assert run("job", backup_restore=False) == 1
+    assert run_unrelated("job") == 1
     assert logged(caplog, "backup_not_current")
     with pytest.raises(StorageError, match="has another store's backup"):
         run("job")
@@ -168,7 +180,7 @@ def test_source_of_a_restore_by_hand_is_not_called_another_store(caplog):
 
 @pytest.mark.long
 def test_worker_does_not_join_a_script_that_has_started_empty_beside_the_backup():
-    run("first")
+    run("first"), run_unrelated("second")
     with open_store_blocking("first", backup_url="backup"):
         open_store_blocking("first", **AUTO).close()
     with open_store_blocking("second", backup_url="backup"):
@@ -176,6 +188,7 @@ def test_worker_does_not_join_a_script_that_has_started_empty_beside_the_backup(
         for url in ("backup", "link"):
             with pytest.raises(trimaran.StoreConflictError, match="has had no effect"):
                 open_store_blocking("second", **AUTO | {"backup_url": url})
+        os.mkdir("its-own")
         open_store_blocking("second", **AUTO | {"backup_url": "its-own"}).close()
 
 
@@ -192,6 +205,9 @@ def test_worker_does_not_join_a_script_in_an_outdated_directory(script):
 def test_worker_does_not_join_an_empty_store_whose_host_has_not_reached_an_archive(tmp_path, monkeypatch):
     run("first")
     monkeypatch.setattr(restore_check, "LIMIT_S", 1.0)
+    node("second", backup_url="file/backup", backup_restore=False).close()
+    (tmp_path / "second" / tenure.FILE).unlink()
+    shutil.rmtree("file")
     (tmp_path / "file").touch()
     with open_store_blocking("second", backup_url="file/backup"):
         with pytest.raises(trimaran.StoreConflictError, match="cannot be compared"):
@@ -201,7 +217,7 @@ def test_worker_does_not_join_an_empty_store_whose_host_has_not_reached_an_archi
 
 @pytest.mark.long
 def test_worker_that_cannot_reach_the_archive_joins_only_a_store_that_has_owned_it(monkeypatch, caplog):
-    run("first")
+    run("first"), run_unrelated("second")
     monkeypatch.setattr(Directory, "pages", Mock(side_effect=ArchiveError("unreachable")))
     with open_store_blocking("first", backup_url="backup"), open_store_blocking("first", **AUTO) as worker:
         assert worker.increment("runs") == 2
@@ -235,7 +251,7 @@ def test_worker_warns_if_the_archive_that_the_store_has_owned_is_missing(caplog)
 
 
 def test_folder_that_is_restored_by_hand_becomes_current(tmp_path):
-    run("first"), run("second")
+    run("first"), run("second"), run_unrelated("job")
     with node("job", backup_restore=False) as job:
         job.put("runs", b"10")
     cli("snapshot", "restore", *tmp_path.glob("backup/003-*"), "--data-dir", "chosen")
@@ -287,38 +303,41 @@ def test_standby_does_not_take_a_vanished_archive_for_a_closed_owner(tmp_path):
         with node("new") as new:
             old.increment("runs")
             (tmp_path / "backup").rename(tmp_path / "gone")
+            (tmp_path / "backup").mkdir()
             archived("backup")
             assert old.increment("runs") == 2
             with pytest.raises(errors.DeadlineExceeded):
                 new.using(timeout_s=0.2).put("k", b"")
 
 
-def test_store_without_a_claim_steps_down_when_it_hears_the_owner(monkeypatch, caplog):
+def test_standby_that_cannot_claim_does_not_write_beside_a_silent_owner(monkeypatch):
     def refuse_claims(folder, name, create=Directory.create):
         if name.startswith("claim-"):
+            refused.append(name)
             raise ArchiveError("the bucket is full")
         return create(folder, name)
 
     with cut_off(monkeypatch) as connected:
         old = node("old", backup_interval="1h")
         until(lambda: (found := newest_catalog("backup")) and found.is_complete)
+    refused = []
     monkeypatch.setattr(Directory, "create", refuse_claims)
     monkeypatch.setattr(ownership, "SILENCE_S", 0.2)
     with old, node("new") as new:
-        new.put("k", b"")
+        until(lambda: len(refused) > 5)
         connected.set()
-        until(lambda: logged(caplog, "backup_displaced"))
-        with pytest.raises(errors.ApiError, match="another store has taken over"):
-            new.put("refused", b"")
+        with pytest.raises(errors.DeadlineExceeded, match="is a standby"):
+            new.using(timeout_s=0.2).put("never", b"")
         assert old.increment("runs") == 1
 
 
-def test_store_without_a_claim_continues_while_the_archive_is_unreachable(monkeypatch):
+def test_store_that_the_previous_release_left_unclaimed_keeps_its_writes_and_claims(tmp_path):
     run("old")
-    monkeypatch.setattr(Directory, "create", Mock(side_effect=ArchiveError("the bucket is full")))
-    assert run("new") == 2
-    monkeypatch.setattr(Directory, "pages", Mock(side_effect=ArchiveError("unreachable")))
-    assert run("new") == 3
+    cli("snapshot", "restore", "backup", "--data-dir", "new", "--if-needed")
+    with open_node_blocking(data_dir="new") as new:
+        new.increment("runs")
+    tenure.write_tenure(tmp_path / "new", read_tenure(tmp_path / "new")._replace(state="unclaimed"))
+    assert [run("new"), run("third")] == [3, 4]
 
 
 def test_restore_of_an_earlier_point_outlasts_a_standby_that_has_given_up(monkeypatch):
@@ -349,6 +368,7 @@ def test_old_copy_of_a_killed_store_is_displaced_and_then_restored(tmp_path, mon
 
 
 def test_store_that_returns_to_an_earlier_url_keeps_its_data():
+    os.mkdir("a"), os.mkdir("b")
     assert [run("data", backup_url=url) for url in "aaabba"] + [run("next", backup_url="a")] == [*range(1, 8)]
 
 
@@ -512,7 +532,7 @@ def test_older_copy_of_the_owners_directory_is_behind_until_it_has_claimed_a_new
     assert [currency_of(tmp_path / name, "backup") for name in ("data", "copy")] == [Currency.CURRENT, Currency.BEHIND]
     for note in tmp_path.glob("backup/closed-*"):
         note.unlink()  # so that the copy must wait before it claims
-    with node("copy", backup_restore=False):
+    with slow_first_listing(), node("copy", backup_restore=False):
         until(lambda: list(tmp_path.glob("backup/002-*")))
         assert currency_of(tmp_path / "copy", "backup") is Currency.BEHIND
 
@@ -568,7 +588,7 @@ def test_last_upload_is_repeated(monkeypatch):
 
 
 def test_restore_by_hand_takes_the_current_folder_of_automatic_restores():
-    run("first"), run("second"), run("job", backup_restore=False)
+    run("first"), run("second"), run_unrelated("job")
     assert "has writes of another store" in cli("snapshot", "restore", "backup", "--data-dir", "staging").stderr
     with open_node_blocking(data_dir="staging") as staging:
         assert staging.get("runs").value == b"2"
@@ -642,7 +662,7 @@ def test_host_swaps_in_the_owners_last_writes_and_its_clients_continue(tmp_path)
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("settings", [AUTO, {}], ids=["the same settings", "a shell"])
+@pytest.mark.parametrize("settings", [AUTO, {"backup_url": "backup"}], ids=["the same settings", "no backup_restore"])
 def test_store_stays_displaced_under_a_new_host_while_a_client_remains(tmp_path, monkeypatch, settings):
     monkeypatch.setattr(ownership, "SILENCE_S", 0.2)
     with open_store_blocking("old", **AUTO) as old:

@@ -17,6 +17,7 @@ from tests.plugins.tasks.backup.live import (
     metrics,
     newest_catalog,
     observed,
+    overlooking_the_backup,
     restored,
     snapshots,
 )
@@ -171,6 +172,9 @@ def test_worker_joins_a_script_only_in_the_directory_that_ran_last(tmp_path, url
     for name in ("old", "new"):
         with open_node_blocking(data_dir=tmp_path / name, **worker) as node:
             node.increment("runs")
+    (tmp_path / "local").mkdir()
+    with overlooking_the_backup():
+        open_node_blocking(data_dir=tmp_path / "empty", backup_url=url).close()
     with open_store_blocking(tmp_path / "new", backup_url=url):
         for other in (url, f"s3://{BUCKET}/{uuid.uuid4()}/", tmp_path / "local"):
             open_store_blocking(tmp_path / "new", **worker | {"backup_url": other}).close()

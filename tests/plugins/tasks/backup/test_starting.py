@@ -14,7 +14,7 @@ from unittest.mock import Mock
 import pytest
 
 from tests import servers
-from tests.plugins.tasks.backup.live import archived, cli, newest_catalog, older_store
+from tests.plugins.tasks.backup.live import archived, cli, newest_catalog, older_store, overlooking_the_backup
 from tests.system.cluster.harness import wait_for
 from trimaran import ConfigError, StorageError, StoreConflictError, open_node_blocking, open_store_blocking
 from trimaran.hooks.loader import Plugins
@@ -34,6 +34,7 @@ def settings(tmp_path, monkeypatch):
     monkeypatch.setattr(ownership, "SILENCE_S", 0.2)
     monkeypatch.setattr(standby, "POLL_S", 0.05)
     monkeypatch.chdir(tmp_path)
+    (tmp_path / "backup").mkdir()
     return {"data_dir": "box/data", "backup_url": "backup", "backup_restore": True}
 
 
@@ -108,6 +109,7 @@ def test_server_makes_the_same_check(settings, tmp_path, is_a_programs):
     with pytest.raises(servers.ServerFailedError, match="was created without a backup"):
         serve(tmp_path, *backup, "--backup-restore")
     assert container(settings) == 2
+    (tmp_path / "another").mkdir()
     serve(tmp_path, "--backup-url", str(tmp_path / "another"), "--backup-restore")
 
 
@@ -142,13 +144,6 @@ def test_older_one_off_container_does_not_hide_the_writes_of_the_running_one(set
             container(settings)
 
 
-def test_only_an_empty_start_beside_an_archive_warns(settings, caplog):
-    container(settings, backup_restore=False)
-    assert "backup_not_restored" not in caplog.text
-    assert container(settings, backup_restore=False) == 1
-    assert "backup_not_restored" in caplog.text
-
-
 @pytest.mark.parametrize("pattern", ["*-snapshot-*", "head"])
 @pytest.mark.parametrize("is_missing", [False, True])
 def test_damaged_history_is_an_error_until_it_is_repaired(settings, tmp_path, pattern, is_missing):
@@ -165,6 +160,7 @@ def test_damaged_history_is_an_error_until_it_is_repaired(settings, tmp_path, pa
 
 
 def test_destination_that_cannot_be_listed_is_an_error(settings, tmp_path):
+    (tmp_path / "backup").rmdir()
     (tmp_path / "backup").touch()
     with pytest.raises(StorageError, match="cannot restore the backup"):
         container(settings)
@@ -360,7 +356,9 @@ def test_emptied_folder_that_still_has_its_claim_is_shown_as_damaged(settings, t
 
 
 def test_emptied_folder_of_another_store_does_not_fail_the_status(settings, tmp_path):
-    container(settings), container(settings, backup_restore=False)
+    container(settings)
+    with overlooking_the_backup():
+        container(settings, backup_restore=False)
     for file in list(tmp_path.glob("backup/002-*/*")):
         file.unlink()
     assert "/002-" not in cli("backup", "status", "backup").stdout
@@ -379,7 +377,6 @@ def test_restore_lists_its_folder_once(settings, monkeypatch):
 
 
 def test_backup_continues_after_the_link_to_it_is_deleted(settings, tmp_path):
-    (tmp_path / "backup").mkdir()
     (tmp_path / "link").symlink_to("backup")
     with open_node_blocking(**settings | {"backup_url": "link"}) as node:
         (tmp_path / "link").unlink()

@@ -6,7 +6,7 @@ from itertools import count
 import pytest
 import trio
 
-from tests.plugins.tasks.backup.live import cli, logged, older_store
+from tests.plugins.tasks.backup.live import cli, logged, older_store, overlooking_the_backup
 from tests.system.cluster.harness import wait_for
 from trimaran import open_node_blocking
 from trimaran.runtime.base.host import TrioHost
@@ -42,6 +42,7 @@ class Containers:
 @pytest.fixture
 def containers(tmp_path, monkeypatch):
     made, began = Containers(tmp_path), int(time.time()) - 100 * DAY_S
+    made.url.mkdir()
     monkeypatch.setattr(archiver, "STOP_S", 200.0)
     monkeypatch.setattr(TrioHost, "unix_time_s", lambda _: began + made.day * DAY_S)
     return made
@@ -70,7 +71,7 @@ def test_wrong_clock_expires_no_folder(containers, days):
 
 def test_folders_with_other_writes_stay(containers, short_runs):
     containers.run([0], "old")
-    with containers.open("unrelated", backup_restore=False) as unrelated:
+    with overlooking_the_backup(), containers.open("unrelated", backup_restore=False) as unrelated:
         unrelated.put("k", b"of another store")
     containers.run([0])
     with containers.open("old", backup_restore=False) as old:
