@@ -108,10 +108,13 @@ class BackupStart:
     def _is_in_cluster(self) -> bool:
         """Whether it is one of several Raft members, or is about to become one."""
         config = self._config
-        if not self._is_new:
-            return self._has_own_log and self._facts.is_clustered
+        if not self._has_own_log:
+            return False
+        if self._facts.is_clustered and not self._is_new:
+            return True
         is_joining = config.initial_cluster_state == EXISTING or list(config.initial_peer_urls()) != [config.name]
-        return self._has_own_log and is_joining
+        # A start that was refused, or was stopped while it waited for the others, leaves a directory without a member.
+        return is_joining and (self._is_new or read_identity(config.data_dir) is None)
 
     async def prepare(self) -> NodeConfig:
         """Restore the backup if necessary, and return the node's configuration.
@@ -130,7 +133,7 @@ class BackupStart:
             return config  # opening the task reports it
         if self._gate is not None and self._is_new:
             await trio.to_thread.run_sync(self._restore, abandon_on_cancel=True)
-        elif self._is_new and self._is_in_cluster:
+        elif self._is_in_cluster and (self._is_new or not self._facts.is_clustered):  # it has no data
             await self._require_directory()
         elif self._is_new and self._keeps_data:  # now, while the directory can still take a restore
             check_no_failed_restore(config.data_dir)  # these are the nearer causes, and have other remedies
@@ -367,7 +370,9 @@ class BackupStart:
         if not is_found:
             return
         if self._is_in_cluster:
-            remedy = "restore it with `trimaran cluster restore` or `trimaran snapshot restore`"
+            remedy = (
+                "restore it with `trimaran cluster restore`, or with `trimaran snapshot restore` into a new directory"
+            )
         elif self._has_own_log:
             remedy = "pass backup_restore, or restore it with `trimaran snapshot restore`"
         else:

@@ -93,6 +93,16 @@ def test_no_store_is_created_beside_a_snapshot():
     assert [run("data"), run("new", backup_url="another", **MANUAL)] == [2, 1]
 
 
+def test_refused_member_of_a_new_cluster_still_counts_as_empty():
+    run("first")
+    member = {"initial_cluster": "default=unix://a:1,b=unix://b:1", **MANUAL, **PEERS}
+    for _ in range(2):
+        with refused(ConfigError, "has a backup: restore it with `trimaran cluster restore`", unchanged="backup"):
+            node("data", **member)
+    with refused(ConfigError, "mkdir -p .*/missing"):
+        node("data", backup_url="missing", **member)
+
+
 def test_no_store_is_created_while_the_archive_cannot_be_listed(monkeypatch):
     with monkeypatch.context() as patched, refused(ConfigError, "cannot be checked: unreachable"):
         patched.setattr(Directory, "pages", Mock(side_effect=ArchiveError("unreachable")))
