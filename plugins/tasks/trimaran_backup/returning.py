@@ -92,6 +92,20 @@ def is_behind(ownership: Ownership, older_cluster_id: int | None = None) -> bool
     return False
 
 
+def is_superseded(ownership: Ownership, root: Root) -> bool:
+    """Whether a later copy of this directory, or an automatic restore of its folder, has owned the archive since.
+
+    A restore by hand does not count: its person may change their mind, and put this directory back.
+    """
+    own = ownership.tenure.folder_id
+    claim = root.claim_of(own)
+    if claim is None or claim.number == root.last_number:
+        return ownership.is_old_copy(root)
+    latest = latest_folder(ownership.destination, root, lambda _: None)
+    is_continued = latest is not None and latest.folder_id != own and own in latest.contained
+    return is_continued or ownership.is_old_copy(root)
+
+
 def _is_candidate(ownership: Ownership, root: Root) -> bool:
     own = ownership.tenure.folder_id
     return ownership.tenure.state is TenureState.STANDBY or not (root.claim_of(own) or root.is_older_release(own))

@@ -82,12 +82,15 @@ class BackupStart:
         self._gate = WriteGate() if self._options.restore and not facts.is_clustered else None
         #: The revision at which the store's own folder ends, if `serving` has to compare the store with that.
         self._archived_revision: int | None = None
+        #: False if the store has never had a backup, and the archive has not shown yet that it has no other store's.
+        self.is_compared = True
 
     async def check(self) -> None:
         """Raises the errors of `prepare` that a running store can foresee, and changes nothing."""
         if self._options.restore:
             _require_alone(self._config, self._plugins)
         if self._facts.is_unrelated and not self._facts.is_clustered and self._keeps_data:
+            self.is_compared = False
             with trio.move_on_after(inf if self._options.restore else _LISTING_S):
                 await trio.to_thread.run_sync(self._require_no_archive, abandon_on_cancel=True)
 
@@ -115,6 +118,12 @@ class BackupStart:
         is_joining = config.initial_cluster_state == EXISTING or list(config.initial_peer_urls()) != [config.name]
         # A start that was refused, or was stopped while it waited for the others, leaves a directory without a member.
         return is_joining and (self._is_new or read_identity(config.data_dir) is None)
+
+    @property
+    def _how_to_restore(self) -> str:
+        if _is_alone(self._config, self._plugins):
+            return "move the directory away, and pass backup_restore in every process"
+        return "move the directory away, and run `trimaran snapshot restore`"
 
     async def prepare(self) -> NodeConfig:
         """Restore the backup if necessary, and return the node's configuration.
@@ -256,7 +265,9 @@ class BackupStart:
         ownership, is_old_copy = self._own(tenure), False
         with trio.move_on_after(_LISTING_S), suppress(ArchiveError):  # a store with data starts without its archive
             root = await trio.to_thread.run_sync(ownership.look, abandon_on_cancel=True)
-            is_old_copy = ownership.is_old_copy(root)
+            is_old_copy = await trio.to_thread.run_sync(
+                returning.is_superseded, ownership, root, abandon_on_cancel=True
+            )
             folder_name = root.folders.get(tenure.folder_id)
             if not is_old_copy and folder_name and root.claim_of(tenure.folder_id):
                 folder = self._destination.folder(str(folder_name))
@@ -265,7 +276,7 @@ class BackupStart:
         if is_old_copy:
             raise ConfigError(
                 f"{self._config.data_dir} is an older copy of the store whose backup is in {self._options.url}. To load "
-                "the newer data, pass backup_restore. To keep this copy, give it another backup_url"
+                f"the newer data, {self._how_to_restore}. To keep this copy, give it another backup_url"
             )
 
     def _require_revision(self, revision: int, archived_revision: int) -> None:
@@ -277,14 +288,15 @@ class BackupStart:
         if revision < archived_revision:
             raise ConfigError(
                 f"{self._config.data_dir} is an older copy of the store whose backup is in {self._options.url}: it has "
-                f"revision {revision}, and the backup has {archived_revision}. To load the newer data, move the directory "
-                "away, and pass backup_restore. To keep this copy, give it another backup_url"
+                f"revision {revision}, and the backup has {archived_revision}. To load the newer data, "
+                f"{self._how_to_restore}. To keep this copy, give it another backup_url"
             )
 
     def _require_no_archive(self) -> None:
         tenure = read_tenure(self._config.data_dir)
         try:
             if not has_snapshot(open_destination(self._options.url), tenure.folder_id if tenure else ""):
+                self.is_compared = True
                 return
             problem = "has one"
         except (ArchiveError, OSError) as error:
@@ -292,9 +304,8 @@ class BackupStart:
                 return
             problem = f"may have one ({error})"
         raise StorageError(
-            f"{self._config.data_dir} was created without a backup, but {self._options.url} {problem}. To restore the "
-            "backup, move the directory away, and pass the same settings in every process. To keep this store, give it "
-            "another backup_url"
+            f"{self._config.data_dir} was created without a backup, but {self._options.url} {problem}. To get that data, "
+            f"{self._how_to_restore}. To keep this store, give it another backup_url"
         )
 
     def _replace(self) -> None:
@@ -373,8 +384,10 @@ class BackupStart:
             remedy = (
                 "restore it with `trimaran cluster restore`, or with `trimaran snapshot restore` into a new directory"
             )
-        elif self._has_own_log:
+        elif _is_alone(self._config, self._plugins):
             remedy = "pass backup_restore, or restore it with `trimaran snapshot restore`"
+        elif self._has_own_log:
+            remedy = "restore it with `trimaran snapshot restore`"
         else:
             remedy = "restore it with `trimaran snapshot restore --order`"
         raise ConfigError(

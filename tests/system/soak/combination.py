@@ -83,6 +83,7 @@ class SoakedCluster(Cluster):
             self.credentials = Credentials(self._authority.cert_pem.bytes())
 
     def _shared_flags(self, directory):
+        (directory / "archive").mkdir(parents=True, exist_ok=True)
         combination, features, files = self.combination, self.combination.features, self._files
         flags = ["--snapshot-count", "50", "--snapshot-catchup-entries", "10"]
         flags += ["--backup-url", str(directory / "archive"), "--backup-interval", "1s"]

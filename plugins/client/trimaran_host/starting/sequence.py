@@ -58,7 +58,8 @@ async def start_node(
         if not config.is_for_commands:
             if config.is_embedded and is_lasting:  # commands start no server, so that records nothing
                 _record(config, optional_observers(node), log)
-            _mark(config, log, is_new=is_new)
+            if backup is None or backup.is_compared:
+                _mark(config, log, is_new=is_new)
         try:
             async with backup.serving(node) if backup else nullcontext():
                 yield node

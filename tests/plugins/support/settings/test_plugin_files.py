@@ -274,7 +274,7 @@ def test_plugins_command_describes_the_options(monkeypatch):
 @pytest.mark.parametrize("encrypts", [True, None])
 def test_backup_without_a_key_is_refused_beside_a_wrapper_that_may_encrypt(encrypts):
     settings = {"data_dir": "data", "wrappers": write("sealed.py", sources.wrapper(encrypts)), "backup_url": "archive"}
-    with pytest.raises(ConfigError, match="sealed (encrypts|may encrypt) the data, but the backup has no key"):
+    with pytest.raises(ConfigError, match=r"sealed (encrypts|may encrypt) the data, but the backup has no key"):
         open_node_blocking(**settings, backup_restore=True)
     assert os.listdir() == ["sealed.py"]
     cli("encryption", "add-key", "backup.key")

@@ -193,10 +193,12 @@ def test_worker_does_not_join_a_script_that_has_started_empty_beside_the_backup(
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("script", [{"backup_url": "backup"}, {"backup_url": "elsewhere"}], ids=["same", "other URL"])
-def test_worker_does_not_join_a_script_in_an_outdated_directory(script):
+def test_worker_does_not_join_a_script_in_an_outdated_directory():
     run("old"), run("new")
-    with open_store_blocking("old", **script), pytest.raises(trimaran.StoreConflictError, match="is behind its backup"):
+    with (
+        open_store_blocking("old", backup_url="elsewhere"),
+        pytest.raises(trimaran.StoreConflictError, match="is behind its backup"),
+    ):
         open_store_blocking("old", **AUTO)
     assert run("third") == 3
 

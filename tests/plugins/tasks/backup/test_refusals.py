@@ -189,3 +189,20 @@ def test_store_that_a_person_has_put_behind_its_backup_starts(method):
     else:
         cli("snapshot", "restore", "backup", "--to-rev", 2, "--data-dir", "chosen")
     assert [run("chosen", **MANUAL), run("chosen", **MANUAL)] == [2, 3]
+
+
+def test_directory_that_an_automatic_restore_has_continued_is_refused():
+    run("old"), run("new")
+    with refused(ConfigError, "older copy"):
+        run("old", **MANUAL)
+    assert run("old") == 3
+
+
+def test_store_that_began_without_a_backup_is_compared_once_the_archive_responds(monkeypatch):
+    run("real")
+    open_node_blocking(data_dir="empty").close()
+    with monkeypatch.context() as outage:
+        outage.setattr(Directory, "pages", Mock(side_effect=ArchiveError("down")))
+        run("empty", **MANUAL)
+    with refused(StorageError, "was created without a backup"):
+        run("empty", **MANUAL)
