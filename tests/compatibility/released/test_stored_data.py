@@ -126,7 +126,8 @@ def test_killed_cluster_opens_intact_at_the_current_version(folder, expected):
 def test_closed_store_opens_intact_and_counts_the_time_since_its_close(folder, expected):
     def read(source, days):
         """Open the store that many days after its close."""
-        return script(folder, source, days_ahead=days + (expected["closed_at"] - time.time()) / 86400)
+        days_ahead = days + (expected["closed_at"] - time.time()) / 86400
+        return script(folder, source, days_ahead=days_ahead, audit_log="audit.log")
 
     keys = "print(*[kv.key.decode() for kv in store.get_prefix('k/')])"
     history = "print(*[store.get('kept', revision=each).value.decode() for each in (2, 3)], *store.auth.user_list())"

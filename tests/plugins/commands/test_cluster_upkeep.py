@@ -222,7 +222,9 @@ def test_braces_in_the_directory_are_not_placeholders(prod):
 def test_restore_does_not_guess_among_histories(prod):
     as_written_before_0_5(prod)
     back_up(prod.parent)
-    back_up(prod.parent, b"other")
+    back_up(prod.parent / "other")
+    [other] = (prod.parent / "other/backup").glob("*/")
+    other.rename(prod.parent / "backup" / other.name.replace("001-", "002-", 1))
     assert "several folders" in cli("cluster", "restore", prod, code=1)
     cli("cluster", "restore", prod, "--from", min((prod.parent / "backup").iterdir()))
     assert len(list(prod.glob("restored/*/*/data/format"))) == 2

@@ -220,6 +220,7 @@ def test_server_works_with_other_numbers(tmp_path: Path) -> None:
     """Compiled code checks types at run time: a float where an int is declared fails only there."""
     flags = list(other_numbers())
     assert {"--heartbeat-interval=200", "--corrupt-check-time=3600.5s", "--max-txn-ops=256"} <= set(flags)
+    (tmp_path / "backup").mkdir()
     in_a_pair(tmp_path, *flags, f"--backup-url={tmp_path / 'backup'}")
 
 

@@ -16,6 +16,8 @@ from trimaran.runtime.base.waiting import wait_for
 from trimaran_host.embedded.opening import client_of, make_config
 from trimaran_parts.upkeep import history_policy, history_stage
 from trimaran_parts.upkeep.space_usage import droppable_bytes
+from trimaran_settings.protections import RETENTION
+from trimaran_settings.record import forget
 
 pytestmark = pytest.mark.anyio
 
@@ -138,6 +140,7 @@ async def test_directory_without_its_own_stage_drops_history_only_for_a_write(op
     async with opened(auto_compaction_retention=0) as client:
         await write_versions(client, 1_200)
         await fill(client)
+    forget(tmp_path, [RETENTION])
     file = tmp_path / history_stage.FILE
     file.unlink() if content is None else file.write_bytes(content)
     async with opened() as client:
@@ -207,12 +210,13 @@ async def test_history_that_is_asked_for_stays_until_the_program_compacts(opened
     assert "history_large" not in caplog.text
 
 
-async def test_history_of_a_run_with_retention_0_survives_a_run_without_it(opened):
+async def test_history_of_a_run_with_retention_0_survives_a_run_without_it(opened, tmp_path):
     async with opened() as client:
         await write_versions(client, 1_100)
         dropped = (await idle(client)).store.compact_revision
     async with opened(auto_compaction_retention=0) as client:
         await write_versions(client, 400)
+    forget(tmp_path, [RETENTION])
     async with opened() as client:
         assert (await idle(client)).store.compact_revision == dropped > 0
 
@@ -273,6 +277,7 @@ async def test_write_that_cannot_fit_beside_the_current_keys_costs_no_history(op
 async def test_write_that_a_kept_alarm_refuses_costs_no_history(opened, tmp_path):
     async with opened(auto_compaction_retention=0) as client:
         await fill(client)
+    forget(tmp_path, [RETENTION])
     (tmp_path / history_stage.FILE).unlink()
     async with opened(auto_disarm_nospace=False) as client:
         with pytest.raises(errors.NoSpace):

@@ -16,11 +16,12 @@ pytestmark = pytest.mark.long
 
 
 def test_every_query_has_data_and_an_unusable_destination_raises_an_alert(tmp_path):
-    (mount := tmp_path / "mount").write_text("not a directory yet")
-    flags = ("--backup-url", str(mount / "archive"), "--backup-interval", "1s")
+    (archive := tmp_path / "archive").mkdir()
+    flags = ("--backup-url", str(archive), "--backup-interval", "1s")
     with cluster_of(2, *flags, memory=True) as cluster, scraping(cluster, tmp_path) as prometheus:
+        archive.rename(tmp_path / "unmounted")
         prometheus.wait_for_alerts("TrimaranBackupBehind", "TrimaranBackupFailing", allowing=["TrimaranTaskFailing"])
-        mount.unlink()
+        (tmp_path / "unmounted").rename(archive)
         gateway = Gateway(f"http://{cluster.members['m1'].address}")
         queries = [*dashboard_queries("Backup and tasks"), *alert_queries("trimaran-tasks")]
         prometheus.wait_for_data(queries, lambda: gateway.put(b"key", b"value"))

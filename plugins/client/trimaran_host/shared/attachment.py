@@ -87,7 +87,7 @@ class Attachment(Participant):
 
         A successor checks its settings first, and exits if they are not due.
         """
-        with self.run.explained(), anyio.fail_after(timeout_s):
+        with self.run.explained(), anyio.move_on_after(timeout_s) as limit:
             while (lock := self.run.try_lock(self.run.next_lock)) is None:  # noqa: ASYNC110  # flock cannot be cancelled
                 await anyio.sleep(POLL_S)
             try:
@@ -95,6 +95,10 @@ class Attachment(Participant):
             except StartupError:
                 if self.terms.adds(running, self.run.observe().waived):  # a new observer may have proved optional
                     raise
+        if limit.cancelled_caught:
+            raise TimeoutError(
+                f"the new settings were not checked within {timeout_s:g} s (open_timeout_s): see {self.run.log}"
+            )
 
     async def _wait_until_served(self, timeout_s: float | None) -> None:
         obstacle: Exception | None = None

@@ -23,7 +23,7 @@ WIDTH, HEIGHT = 1080, 420
 
 def main() -> None:
     IMAGES.mkdir(exist_ok=True)
-    with tempfile.TemporaryDirectory() as folder, cluster_of(3, "--backup-url", f"{folder}/backup") as cluster:
+    with tempfile.TemporaryDirectory() as folder, cluster_of(3, "--backup-url", folder) as cluster:
         gateway = Gateway(f"http://{cluster.members[cluster.followers()[0]].address}")
         furnish(gateway)
         with running_browser(Path(folder) / "browser") as browser:

@@ -140,7 +140,14 @@ def test_no_setting_exists_in_one_form_only():
     # The first two are computed from several settings.
     # The first four follow from how the node is opened,
     # and the `keeps_` fields from whether a setting is given.
-    derived = {"is_embedded", "has_earlier_clients", "closed_second", "is_for_commands", "write_gate"}
+    derived = {
+        "is_embedded",
+        "has_earlier_clients",
+        "closed_second",
+        "is_for_commands",
+        "write_gate",
+        "before_creation",
+    }
     derived |= {"keeps_history", "keeps_alarm", "keeps_version"}
     assert node_fields - targets == {"learner_policy", "plugin_options", *derived}
     assert PYTHON_ONLY - node_fields == {"config_file"}
@@ -172,6 +179,7 @@ def test_every_field_of_the_member_is_changed_by_one_setting():
         "has_earlier_clients": [],
         "closed_second": [],
         "write_gate": [],
+        "before_creation": [],
         "keeps_version": [],
         "is_for_commands": [],
         "has_network": [],  # only by having no listener

@@ -22,7 +22,7 @@ from tests.plugins.tasks.backup.live import (
     snapshots,
 )
 from tests.system.cluster.harness import wait_for
-from trimaran import StorageError, StoreConflictError, open_store_blocking
+from trimaran import ConfigError, StorageError, StoreConflictError, open_store_blocking
 from trimaran_backup import pacing, reviews
 from trimaran_backup import s3 as s3_destination
 from trimaran_backup.destination import listing
@@ -178,9 +178,10 @@ def test_worker_joins_a_script_only_in_the_directory_that_ran_last(tmp_path, url
     with open_store_blocking(tmp_path / "new", backup_url=url):
         for other in (url, f"s3://{BUCKET}/{uuid.uuid4()}/", tmp_path / "local"):
             open_store_blocking(tmp_path / "new", **worker | {"backup_url": other}).close()
-    for name in ("old", "empty"):
-        with open_store_blocking(tmp_path / name, backup_url=url), pytest.raises(StoreConflictError, match="no effect"):
-            open_store_blocking(tmp_path / name, **worker)
+    with pytest.raises(ConfigError, match="older copy"):
+        open_store_blocking(tmp_path / "old", backup_url=url)
+    with open_store_blocking(tmp_path / "empty", backup_url=url), pytest.raises(StoreConflictError, match="no effect"):
+        open_store_blocking(tmp_path / "empty", **worker)
 
 
 def test_empty_store_restores_itself_but_not_from_a_missing_bucket(tmp_path, url):

@@ -28,7 +28,7 @@ def until(condition):
     return found
 
 
-def script(folder, source, *, days_ahead=0):
+def script(folder, source, *, days_ahead=0, **settings):
     """Run it with the store `folder / "data"` open, and return the words that it prints. The host inherits its clock."""
     clock, environment = folder / f"clock{days_ahead}", child_environment()
     clock.mkdir()
@@ -36,7 +36,7 @@ def script(folder, source, *, days_ahead=0):
         f"import time\ntime.time = lambda: time.time_ns() / 1e9 + {days_ahead} * 86400"
     )
     environment["PYTHONPATH"] = f"{clock}{os.pathsep}{environment['PYTHONPATH']}"
-    program = f"import trimaran\nstore = trimaran.open_store_blocking('data')\n{source}\nstore.close()"
+    program = f"import trimaran\nstore = trimaran.open_store_blocking('data', **{settings!r})\n{source}\nstore.close()"
     return subprocess.check_output([sys.executable, "-c", program], cwd=folder, env=environment, text=True).split()
 
 

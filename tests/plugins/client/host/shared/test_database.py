@@ -167,7 +167,7 @@ def test_retention_applies_in_a_short_run(machine):
         first, *_ = [store.put("k", b"v").revision for _ in range(5)]
     slow_ticks = {"heartbeat_interval": 1_000, "election_timeout": 5_000}
     machine.open(auto_compaction_mode="revision", auto_compaction_retention=2, **slow_ticks).close()
-    with machine.open() as store, pytest.raises(errors.Compacted):
+    with machine.open(auto_compaction_retention="1h") as store, pytest.raises(errors.Compacted):
         store.get("k", revision=first)
 
 

@@ -82,9 +82,9 @@ def test_wrong_location_is_refused_and_creates_nothing(env, tmp_path, location, 
 
 
 @pytest.mark.usefixtures("env")
-def test_folder_without_the_scheme_gets_a_warning(caplog):
-    make_plan("my shop", {})
-    assert "pass profile://my shop" in caplog.text
+def test_folder_without_the_scheme_is_refused():
+    with pytest.raises(ConfigError, match="pass profile://my shop"):
+        make_plan("my shop", {})
 
 
 @pytest.mark.long

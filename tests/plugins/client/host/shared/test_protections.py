@@ -400,7 +400,7 @@ def test_record_keeps_the_order_of_the_authorizers(tmp_path):
 def test_record_of_0_6_requires_its_unnamed_checks(tmp_path):
     settings = {"authorization": [lambda *_: None], "admission": [first], "audit_log": "audit.log"}
     older = recorded(**settings)._asdict()
-    del older["protections"]
+    del older["protections"], older["limits"]
     (tmp_path / "data" / record.FILE).write_text(json.dumps(older))
     assert "admission=unnamed" in refusal_of()
     recorded(**settings)

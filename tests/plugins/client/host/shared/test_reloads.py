@@ -4,7 +4,6 @@ import os
 import signal
 import socket
 from functools import partial
-from importlib import import_module
 
 import pytest
 
@@ -67,11 +66,11 @@ def test_hosts_do_not_alternate_when_they_are_killed_during_a_reload(tmp_path, m
 
 @pytest.mark.long
 @pytest.mark.parametrize(
-    "name", ["tasks", "listen_client_urls", "listen_metrics_urls", "listen_peer_urls", "audit_log", "log_outputs"]
+    "name", ["tasks", "listen_client_urls", "listen_metrics_urls", "listen_peer_urls", "log_outputs"]
 )
 def test_old_host_stays_if_the_new_settings_cannot_work(tmp_path, caplog, name):
     with socket.create_server(("127.0.0.1", 0)) as taken, open_store_blocking(tmp_path) as old:
-        wrong = {"tasks": "missing", "audit_log": str(tmp_path), "log_outputs": str(tmp_path / "missing/log")}
+        wrong = {"tasks": "missing", "log_outputs": str(tmp_path / "missing/log")}
         value = wrong.get(name, f"http://127.0.0.1:{taken.getsockname()[1]}")
         with open_store_blocking(tmp_path, **{name: value}) as new:
             old.close()
@@ -142,17 +141,26 @@ def test_superseded_settings_return_only_after_a_wait(tmp_path, monkeypatch):
         until(lambda: not has_limit(old))
 
 
+IDLE_TASK = """
+import os, trio
+from trimaran.hooks import hookimpl
+from trimaran.hooks.tasks import RunsOn, TaskPlugin
+async def run(client):
+    await trio.sleep_forever()
+@hookimpl
+def trimaran_tasks():
+    return TaskPlugin("idle", "", lambda options: run, RunsOn.ONE_MEMBER)
+"""
+
+
 @pytest.fixture
 def next_hosts(tmp_path, monkeypatch):
     """Takes the source of a module, and returns settings that make a host run it when it starts."""
 
     def settings(source):
-        name = f"rules_{os.urandom(4).hex()}"
-        (tmp_path / f"{name}.py").write_text(
-            f"import os\ndef admit(request): pass\nif os.getpid() != {os.getpid()}: {source}"
-        )
-        monkeypatch.syspath_prepend(tmp_path)
-        return {"admission": [import_module(name).admit], "max_txn_ops": 8}
+        path = tmp_path / f"task_{os.urandom(4).hex()}.py"
+        path.write_text(f"{IDLE_TASK}\nif os.getpid() != {os.getpid()}: {source}")
+        return {"tasks": [str(path)], "max_txn_ops": 8}
 
     monkeypatch.chdir(tmp_path)
     return settings

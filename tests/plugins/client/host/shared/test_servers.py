@@ -187,7 +187,7 @@ def visit():
     project.write(tasks=tasks)
     project.run("-c", "import tasks; [tasks.visit.delay() for _ in range(4)]")
     command = "celery -A tasks:celery worker --pool prefork -c 2 --max-tasks-per-child 1 --without-mingle"
-    with project.serving(command), trimaran.open_store_blocking(project.data, auto_compaction_retention="1h") as store:
+    with project.serving(command), trimaran.open_store_blocking(project.data, max_txn_ops=8) as store:
         until(lambda: store.get_prefix("workers/").count == 4)
     assert project.visits() == 4
 

@@ -9,6 +9,7 @@ from trimaran import open_node_blocking, open_store_blocking
 
 @pytest.mark.long
 def test_failing_backup_is_logged_by_the_application(tmp_path, caplog):
+    open_store_blocking(tmp_path / "data").close()  # a new store would be refused
     (tmp_path / "file").touch()
     with open_store_blocking(tmp_path / "data", backup_url=str(tmp_path / "file/backup")):
         until(lambda: "backup_failed" in caplog.text)
@@ -30,17 +31,8 @@ def test_process_without_the_setting_neither_delays_nor_ends_the_backup(tmp_path
 
 
 @pytest.mark.long
-def test_script_that_lacks_the_backup_of_the_last_run_gets_a_warning(tmp_path, caplog):
-    open_store_blocking(tmp_path / "data", backup_url=str(tmp_path / "backup")).close()
-    assert "had a backup" not in caplog.text
-    for _ in range(2):
-        open_store_blocking(tmp_path / "data").close()
-    assert caplog.text.count("had a backup") == 2
-
-
-@pytest.mark.long
 def test_store_that_supersedes_another_history_warns_in_the_applications_log(tmp_path, caplog):
-    open_store_blocking(tmp_path / "old").close()
+    open_store_blocking(tmp_path / "old", backup_url=str(tmp_path / "earlier")).close()
     open_node_blocking(
         data_dir=tmp_path / "new", backup_url=str(tmp_path / "backup"), initial_cluster_token="new"
     ).close()
