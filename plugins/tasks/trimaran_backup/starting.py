@@ -262,6 +262,8 @@ class BackupStart:
         """Otherwise it would take over the backup, whose newer writes the next automatic restore would then lack."""
         if (tenure := read_tenure(self._config.data_dir)) is None:
             return
+        if tenure.state is TenureState.DISPLACED and self._config.has_earlier_clients:
+            return  # it starts for those, and refuses writes (guard.py)
         ownership, is_old_copy = self._own(tenure), False
         with trio.move_on_after(_LISTING_S), suppress(ArchiveError):  # a store with data starts without its archive
             root = await trio.to_thread.run_sync(ownership.look, abandon_on_cancel=True)

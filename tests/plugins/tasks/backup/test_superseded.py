@@ -2,16 +2,15 @@
 
 import time
 from itertools import count
-from unittest.mock import patch
 
 import pytest
 import trio
 
-from tests.plugins.tasks.backup.live import cli, logged, older_store, overlooking_the_backup
+from tests.plugins.tasks.backup.live import cli, logged, older_store, overlooking_the_backup, slow_first_listing
 from tests.system.cluster.harness import wait_for
 from trimaran import open_node_blocking
 from trimaran.runtime.base.host import TrioHost
-from trimaran_backup import archiver, ownership, returning, reviews
+from trimaran_backup import archiver, ownership, reviews
 from trimaran_backup.directory import Directory
 from trimaran_backup.errors import ArchiveError
 
@@ -75,11 +74,7 @@ def test_folders_with_other_writes_stay(containers, short_runs):
     with overlooking_the_backup(), containers.open("unrelated", backup_restore=False) as unrelated:
         unrelated.put("k", b"of another store")
     containers.run([0])
-    # As if the archive had been unreachable at its start.
-    with (
-        patch.object(returning, "is_superseded", return_value=False),
-        containers.open("old", backup_restore=False) as old,
-    ):
+    with slow_first_listing(), containers.open("old", backup_restore=False) as old:
         old.put("k", b"left behind")
     containers.run(range(1, 11))
     assert containers.folders() == [1, 2, *range(5, 14)]
