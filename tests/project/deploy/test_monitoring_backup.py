@@ -2,7 +2,7 @@
 
 import threading
 import time
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from types import SimpleNamespace
 
@@ -16,12 +16,16 @@ pytestmark = pytest.mark.long
 
 
 def test_every_query_has_data_and_an_unusable_destination_raises_an_alert(tmp_path):
-    (archive := tmp_path / "archive").mkdir()
-    flags = ("--backup-url", str(archive), "--backup-interval", "1s")
-    with cluster_of(2, *flags, memory=True) as cluster, scraping(cluster, tmp_path) as prometheus:
-        archive.rename(tmp_path / "unmounted")
+    archive = tmp_path / "archive"
+    with cluster_of(2) as cluster, ExitStack() as stack:
+        # Only members that have data start without the backup's directory.
+        for name, member in cluster.members.items():
+            cluster.terminate(name)
+            member.flags = ("--backup-url", str(archive), "--backup-interval", "1s")
+        cluster.start()
+        prometheus = stack.enter_context(scraping(cluster, tmp_path))
         prometheus.wait_for_alerts("TrimaranBackupBehind", "TrimaranBackupFailing", allowing=["TrimaranTaskFailing"])
-        (tmp_path / "unmounted").rename(archive)
+        archive.mkdir()
         gateway = Gateway(f"http://{cluster.members['m1'].address}")
         queries = [*dashboard_queries("Backup and tasks"), *alert_queries("trimaran-tasks")]
         prometheus.wait_for_data(queries, lambda: gateway.put(b"key", b"value"))
