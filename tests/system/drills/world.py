@@ -89,6 +89,7 @@ class World:
 
     def __init__(self, directory: Path, newer: Path = REPOSITORY, older: Path = REPOSITORY) -> None:
         self.directory = directory
+        (directory / "shared").mkdir()  # the backup's mount
         self.ports = {host: (free_port(), free_port()) for host in HOSTS}
         self._clients = {host: Client(f"127.0.0.1:{self.ports[host][0]}") for host in HOSTS}
         (directory / "newer").write_text(packages(newer))
