@@ -8,6 +8,7 @@ import pytest
 import trio
 import trustme
 
+from tests.kernel.runtime.limited import run
 from tests.plugins.storage.encrypted.keys import add_key
 from tests.plugins.transport.certificates import member_files
 from tests.servers import free_port
@@ -43,14 +44,6 @@ def settings(tmp_path, name="a", **changes):
         initial_cluster_state=AUTO,
     )
     return replace(made, **changes)
-
-
-def run(main):
-    async def limited():
-        with trio.fail_after(30):
-            await main()
-
-    trio.run(limited)
 
 
 async def found(config):

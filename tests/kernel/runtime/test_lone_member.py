@@ -6,6 +6,7 @@ import pytest
 import trio
 
 import trimaran
+from tests.kernel.runtime.limited import run
 from tests.servers import free_port
 from tests.system.durability.nodes import QUIET, everything, put, settings
 from trimaran.hooks.storage import LogContents
@@ -25,14 +26,6 @@ def member(folder, name):
     return settings(
         folder / name, name=name, listen_peer_urls=urls, initial_advertise_peer_urls=urls, initial_cluster_state=AUTO
     )
-
-
-def run(main):
-    async def limited():
-        with trio.fail_after(30):
-            await main()
-
-    trio.run(limited)
 
 
 async def found(config):
