@@ -61,8 +61,11 @@ _FIRST_LOOK_S: Final = 15.0
 class DirectoryFacts(NamedTuple):
     """What the caller knows about the data directory. A store `is_unrelated` if it began empty, and never had a backup."""
 
-    is_unrelated: bool = False
-    is_clustered: bool = False
+    is_unrelated: bool
+    is_clustered: bool
+    #: Whether the member has a log of its own, not a shared one, and whether its store is in the directory.
+    has_own_log: bool
+    keeps_data: bool
 
 
 class BackupStart:
@@ -89,29 +92,23 @@ class BackupStart:
         """Raises the errors of `prepare` that a running store can foresee, and changes nothing."""
         if self._options.restore:
             _require_alone(self._config, self._plugins)
-        if self._facts.is_unrelated and not self._facts.is_clustered and self._keeps_data:
+        if self._facts.is_unrelated and not self._facts.is_clustered and self._facts.keeps_data:
             self.is_compared = False
             with trio.move_on_after(inf if self._options.restore else _LISTING_S):
                 await trio.to_thread.run_sync(self._require_no_archive, abandon_on_cancel=True)
 
     @property
-    def _has_own_log(self) -> bool:
-        return self._plugins.order(self._config.order).open_consensus is not None
-
-    @property
-    def _keeps_data(self) -> bool:
-        return self._has_own_log and self._plugins.storage(self._config.storage).on_disk
-
-    @property
     def _is_lone_store(self) -> bool:
         """Whether it has data, and no other member. A forced member may lack the last writes of its cluster."""
-        return self._keeps_data and not (self._is_new or self._facts.is_clustered or self._config.force_new_cluster)
+        return self._facts.keeps_data and not (
+            self._is_new or self._facts.is_clustered or self._config.force_new_cluster
+        )
 
     @property
     def _is_in_cluster(self) -> bool:
         """Whether it is one of several Raft members, or is about to become one."""
         config = self._config
-        if not self._has_own_log:
+        if not self._facts.has_own_log:
             return False
         if self._facts.is_clustered and not self._is_new:
             return True
@@ -144,12 +141,12 @@ class BackupStart:
             await trio.to_thread.run_sync(self._restore, abandon_on_cancel=True)
         elif self._is_in_cluster and (self._is_new or not self._facts.is_clustered):  # it has no data
             await self._require_directory()
-        elif self._is_new and self._keeps_data:  # now, while the directory can still take a restore
+        elif self._is_new and self._facts.keeps_data:  # now, while the directory can still take a restore
             check_no_failed_restore(config.data_dir)  # these are the nearer causes, and have other remedies
             with suppress(OSError):  # it does not exist yet, or opening it reports the error
                 check_finished(config.data_dir)
             await trio.to_thread.run_sync(self._refuse_creation, abandon_on_cancel=True)
-        if self._gate is None and (self._keeps_data or not self._has_own_log):
+        if self._gate is None and (self._facts.keeps_data or not self._facts.has_own_log):
             config = replace(config, before_creation=self._refuse_creation)
         if self._gate is None and self._is_lone_store:
             await self._refuse_old_copy()
@@ -388,7 +385,7 @@ class BackupStart:
             )
         elif _is_alone(self._config, self._plugins):
             remedy = "pass backup_restore, or restore it with `trimaran snapshot restore`"
-        elif self._has_own_log:
+        elif self._facts.has_own_log:
             remedy = "restore it with `trimaran snapshot restore`"
         else:
             remedy = "restore it with `trimaran snapshot restore --order`"

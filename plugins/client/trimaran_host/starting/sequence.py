@@ -93,7 +93,12 @@ def backup_start(
         DirectoryFacts,
     )
 
-    facts = DirectoryFacts(is_unrelated_to_backup(config.data_dir), len(read_peers(config.data_dir) or ()) > 1)
+    facts = DirectoryFacts(
+        is_unrelated=is_unrelated_to_backup(config.data_dir),
+        is_clustered=len(read_peers(config.data_dir) or ()) > 1,
+        has_own_log=_has_own_log(config, plugins),
+        keeps_data=_keeps_data(config, plugins),
+    )
     return BackupStart(config, plugins, log, launcher or Launcher(), facts)
 
 
