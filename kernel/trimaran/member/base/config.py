@@ -42,7 +42,7 @@ class SharedSettings:
     auto_compact_when_full: bool = True
     #: An embedded or shared store, which has no operator and is often closed. No setting changes this.
     is_embedded: bool = False
-    #: The retention was set to 0, so the member never compacts by itself.
+    #: The retention was set to 0, so the member never compacts automatically.
     keeps_history: bool = False
     #: `auto_disarm_nospace` was set to false, so the member leaves the alarm raised.
     keeps_alarm: bool = False

@@ -1,4 +1,4 @@
-"""The clock of a shared log, which all its members can read, whatever their own time of day is."""
+"""The clock of a shared log, which gives all its members one time even if their system clocks differ."""
 
 from __future__ import annotations
 

@@ -11,7 +11,7 @@ Invariants, which tests/plugins/client/host/shared/test_interleavings.py checks:
 - There is at most one host.
 - No program joins a background host that has no other client. Such a host is either exiting, or was started for a
   command such as `trimaran get` and lacks the program's settings. The program waits for it to exit, and starts another.
-- A program whose terms add a protection never uses the host that lacks it.
+- A program whose terms only add a protection never uses the host that lacks it.
 - Superseded terms return only once the newer ones are unused. Otherwise an old and a new worker could keep replacing
   each other's host.
 """

@@ -88,7 +88,7 @@ def conflict(plan: Plan, running: Terms, facts: Facts, *, is_opening: bool) -> S
             "first stop all processes that have the store open"
         )
     if facts.store is not StoreState.SERVED and BACKUP_KEY not in running.protections():
-        waived |= {(running.digest, BACKUP)}  # without a recorded key, that host will refuse to start
+        waived |= {(running.digest, BACKUP)}  # if a key is recorded, that host will refuse to start
     if unsafe := [str(each) for each in differences(own, running, plan.named, waived) if each.is_unsafe]:
         return StoreConflictError(
             f"{path} is open in {_holder(running)}, and {'; '.join(unsafe)}. Use the same everywhere; to change storage, "

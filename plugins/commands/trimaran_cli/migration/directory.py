@@ -183,7 +183,7 @@ class _Migration:
         # A wrapper may be there to keep plaintext off this disk, so the file gets a key that exists only in memory.
         key = new_key() if config.wrappers else None
         encoder = None if key is None else StreamEncoder(key)
-        # `migrate` has already refused clear text that nobody asked for.
+        # `migrate` has already refused an encrypted source without --plaintext or an encrypting wrapper.
         await save_snapshot(
             self._source,
             saved,
