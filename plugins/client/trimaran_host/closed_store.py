@@ -14,7 +14,7 @@ from trimaran.api.policy import AdmissionCheck, Request
 from trimaran.disk.datadir import read_format
 from trimaran.hooks.loader import ADMISSION, OBSERVER, installed
 from trimaran.node import ConfigError
-from trimaran.runtime.storage.repair_files import read_peers
+from trimaran.runtime.storage.repair_files import is_clustered
 from trimaran_host.shared.releases import series
 from trimaran_host.shared.run_directory import RunDirectory
 from trimaran_settings.keywords import Resolved, resolve
@@ -34,7 +34,7 @@ def guest_settings(run: RunDirectory) -> Resolved:
     Raises OSError, or a StartupError.
     """
     stored = read_format(run.data_dir)
-    if len(read_peers(run.data_dir) or ()) > 1:
+    if is_clustered(run.data_dir):
         raise ConfigError(
             f"{run.data_dir} belongs to a member of a cluster: start it, or use another member's endpoint"
         )

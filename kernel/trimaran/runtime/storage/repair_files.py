@@ -17,6 +17,7 @@ from trimaran.disk.fsync import fsync_dir, replace_file
 from trimaran.hooks.storage import StorageError
 from trimaran.mvcc.checksums import seal, unseal
 from trimaran.mvcc.errors import ChecksumError
+from trimaran.runtime.storage.identity import read_identity
 from trimaran.state.membership import MemberInfo, member_info
 
 _PEERS: Final = "peers"
@@ -46,6 +47,15 @@ def read_peers(data_dir: Path) -> list[MemberInfo] | None:
         listed = pb.MemberListResponse.FromString(unseal(b"", path.read_bytes()))
         return [member_info(member) for member in listed.members]
     return None
+
+
+def is_clustered(data_dir: Path) -> bool:
+    """Whether the file lists any member but the directory's own. A removed member's file may list just one."""
+    peers = read_peers(data_dir) or []
+    if len(peers) != 1:
+        return len(peers) > 1
+    own = read_identity(data_dir)
+    return own is not None and peers[0].id != own.member
 
 
 def write_peers(data_dir: Path, members: Sequence[MemberInfo]) -> None:

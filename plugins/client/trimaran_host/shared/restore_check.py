@@ -11,13 +11,12 @@ archive, and may have another backup URL or none.
 from __future__ import annotations
 
 import os
-from pathlib import Path
 from typing import Final
 
 import anyio
 
 from trimaran.hooks.loader import make_options
-from trimaran.runtime.storage.repair_files import read_peers
+from trimaran.runtime.storage.repair_files import is_clustered
 from trimaran_backup import trimaran_tasks
 from trimaran_backup.errors import ArchiveError
 from trimaran_backup.returning import Currency, currency_of
@@ -37,6 +36,7 @@ _POLL_S: Final = 0.25
 async def require_current(plan: Plan, running: Terms, facts: Facts) -> None:
     """Compare the served store with the program's archive. Raises StoreConflictError, StorageError."""
     writes_tenure = BACKUP in running.protections(facts.waived)
+    # A member of a cluster gets its data from the others, so its own claim says nothing.
     if is_clustered(plan.data_dir) or not (writes_tenure or read_tenure(plan.data_dir)):
         return
     currency, problem = Currency.UNKNOWN, f"no result within {LIMIT_S:g} s"
@@ -55,11 +55,6 @@ async def require_current(plan: Plan, running: Terms, facts: Facts) -> None:
         if not ((tenure := read_tenure(plan.data_dir)) and (tenure.claim or tenure.source)):
             raise StoreConflictError(f"{finding}: check the backup with `trimaran backup status`, and try again")
         LOG.warning("%s. If the store is outdated, its next start sets the new writes aside", finding)
-
-
-def is_clustered(data_dir: Path) -> bool:
-    """Whether the store gets its data from other members, so that its own claim says nothing. Raises StorageError."""
-    return len(read_peers(data_dir) or ()) > 1
 
 
 async def _compare(plan: Plan) -> Currency:

@@ -24,7 +24,7 @@ from trimaran.node import (
     plugin_inventory,
 )
 from trimaran.runtime import node as runtime
-from trimaran.runtime.storage.repair_files import read_peers
+from trimaran.runtime.storage.repair_files import is_clustered, read_peers
 from trimaran_backup.guard import after_swap, without_restore
 from trimaran_backup.launcher import Launcher
 from trimaran_host.shared.other_folders import refuse_other_folder
@@ -95,7 +95,7 @@ def backup_start(
 
     facts = DirectoryFacts(
         is_unrelated=is_unrelated_to_backup(config.data_dir),
-        is_clustered=len(read_peers(config.data_dir) or ()) > 1,
+        is_clustered=is_clustered(config.data_dir),
         has_own_log=_has_own_log(config, plugins),
         keeps_data=_keeps_data(config, plugins),
     )
@@ -117,8 +117,8 @@ def _keeps_data(config: NodeConfig, plugins: Plugins) -> bool:
 
 def has_other_members(config: NodeConfig) -> bool:
     """Whether a node that is not open yet belongs to a cluster, or will join one. Raises a StartupError."""
-    if peers := read_peers(config.data_dir):
-        return len(peers) > 1
+    if read_peers(config.data_dir):
+        return is_clustered(config.data_dir)
     return len(config.initial_peer_urls()) > 1 or config.initial_cluster_state == EXISTING
 
 

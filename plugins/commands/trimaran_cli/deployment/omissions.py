@@ -17,11 +17,11 @@ import tomlkit
 from trimaran.api.gotext import escaped
 from trimaran.failures import StartupError
 from trimaran.node import NodeConfig
+from trimaran.runtime.storage.repair_files import is_clustered
 from trimaran_backup.errors import ArchiveError
 from trimaran_backup.returning import Currency, currency_of
 from trimaran_cli.deployment.plan import CONFIG_FILE
 from trimaran_cli.deployment.seeding import Source
-from trimaran_host.shared.restore_check import is_clustered
 from trimaran_host.shared.run_directory import RunDirectory
 from trimaran_settings.config_file import CONFIG_DIR
 from trimaran_settings.plugin_files import listed, loader_for

@@ -48,6 +48,19 @@ def test_clean_stop_of_all_members_archives_the_last_changes(tmp_path, order):
     assert restored(url, tmp_path / "restored")[0] == revision
 
 
+def test_removed_leader_of_two_is_not_mistaken_for_an_older_copy_of_a_lone_store(tmp_path):
+    with cluster_of(2, "--backup-url", str(tmp_path), "--backup-interval", "0.2s") as cluster:
+        removed, [remaining] = cluster.wait_leader(), cluster.followers()
+        archived(tmp_path)
+        wait_for("the removal", lambda: cluster.client(remaining).member_remove(cluster.members[removed].id))
+        cluster.wait_exit(removed)
+        archived(tmp_path)
+        cluster.terminate(remaining)  # its note in the archive is later than the removed member's claim
+        cluster.launch(removed)
+        cluster.wait_exit(removed)
+        assert "must be added again" in cluster.members[removed].log_text
+
+
 @pytest.mark.parametrize("state", ["new", "auto"])
 def test_late_member_of_a_new_cluster_starts_beside_the_snapshot_of_the_others(tmp_path, state):
     """With `auto`, a new cluster needs all of its members, so the late one is a member that has lost its disk."""
