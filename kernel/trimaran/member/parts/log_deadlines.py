@@ -38,15 +38,15 @@ class LogDeadlines:
         self._requests = requests
         self._clock = clock
         self.timers = timers
-        #: How far a timer may be behind its lease's deadline although no time was lost.
-        self._lag_max_s = _ROUNDING_S
+        #: The time from this member's start to its leadership, which the timers have not counted.
+        self._uncounted_s = 0.0
         self._corrected_s = 0.0
         timers.on_grant = _guard_deadline
 
     def take_over(self) -> None:
         """Count the time before this member's start. Call this right after the timers have been started."""
         since_start_s = self._clock.now() - self._clock.started.boot_ms / 1000
-        self._lag_max_s = _ROUNDING_S + min(since_start_s, _SKEW_S)
+        self._uncounted_s = min(since_start_s, _SKEW_S)
         for lease in self.timers.lessor.all():
             _guard_deadline(lease)
             if (left_s := self._left_at_start_s(lease)) < inf:
@@ -101,6 +101,12 @@ class LogDeadlines:
         # Its writer's clock may have been ahead.
         do_clocks_agree = abs(fresh.unix_ms - fresh.boot_ms) <= 1000 * _SKEW_S
         return fresh if do_clocks_agree and _later_by_s(stored, fresh) > _SKEW_S else stored
+
+    @property
+    def _lag_max_s(self) -> float:
+        """How far a timer may be behind its lease's deadline. After a pause, a wrong deadline could hide in that margin."""
+        was_paused = self._clock.corrected_s > _ROUNDING_S
+        return _ROUNDING_S if was_paused else _ROUNDING_S + self._uncounted_s
 
     def _lacks_date(self, lease: Lease) -> bool:
         return self._counts(lease) and self._deadline(lease, self.left_s(lease)) != _date_of(lease)

@@ -154,6 +154,22 @@ def test_deadline_that_was_written_right_after_a_pause_of_the_machine_is_replace
         assert reopen(cluster, 600) == []
 
 
+def test_deadline_after_a_short_pause_is_replaced_by_a_member_that_has_led_only_late():
+    with scripted(2, order=SHARED_LOG, is_embedded=True) as cluster:
+        first, [host] = cluster.leader(), cluster.followers()
+        cluster.run(70)
+        cluster.stop(first)
+        cluster.run_until(lambda: host.member.is_leader)
+        cluster.world.shared_log.clock_error_s = 40
+        cluster.run_program(lambda program: program.client.put("expiring", b"", ttl_s=600))
+        cluster.run(15)
+        host.wall_offset_s = 40
+        cluster.stop(host)
+        cluster.start(host)
+        cluster.run(570)
+        assert present(host) == ["expiring"]
+
+
 def test_second_outage_is_reported_although_it_has_the_same_reason():
     with scripted(1, order=SHARED_LOG) as cluster:
         [host] = cluster.hosts
