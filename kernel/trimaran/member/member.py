@@ -549,6 +549,7 @@ class Member(MemberCore):
         self.machine.retire()
         machine.count_on(self.metrics)
         machine.pace = self.machine.pace
+        machine.alarms.succeed(self.machine.alarms)
         self.lease_timers.follow(machine.lessor)
         machine.store.pending.on_failure = self.fail
         self.machine, self.store = machine, machine.store

@@ -41,19 +41,23 @@ _REFUSED_WHEN_CORRUPT: Final = frozenset(
 class Alarms:
     """The active alarms, by (type, member id)."""
 
-    __slots__ = ("_active", "corrupt", "no_space", "no_space_ends")
+    __slots__ = ("_active", "corrupt", "is_manual", "no_space")
 
     def __init__(self) -> None:
         self._active: dict[tuple[int, int], None] = {}
         self.no_space = False
         self.corrupt = False
-        #: How often the last NOSPACE alarm was disarmed. It is not stored, and no entry's effect depends on it.
-        self.no_space_ends = 0
+        #: Whether a client has raised NOSPACE through this member. It is not stored, and no entry's effect depends on it.
+        self.is_manual = False
 
     def load(self, pairs: Iterable[tuple[bytes, bytes]]) -> None:
         for key, _ in pairs:
             self._active[_KEY.unpack(key)] = None
         self._sum_up()
+
+    def succeed(self, earlier: Alarms) -> None:
+        """Take the place of the alarms of a state that a snapshot has replaced."""
+        self.is_manual = earlier.is_manual and self.no_space
 
     def active(self, alarm: int = _NONE) -> list[tuple[int, int]]:
         """(type, member id) of the active alarms of a type, or of all for NONE; ascending."""
@@ -90,7 +94,7 @@ class Alarms:
 
     def _sum_up(self) -> None:
         if self.no_space and not self.active(_NOSPACE):
-            self.no_space_ends += 1
+            self.is_manual = False
         types = [alarm for alarm, _ in self._active]
         self.no_space = _NOSPACE in types
         self.corrupt = _CORRUPT in types

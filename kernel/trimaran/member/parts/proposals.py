@@ -160,8 +160,6 @@ class Proposals:
         #: How many of this member's proposals have been applied.
         self.applied = 0
         self._alarm_asked = False
-        #: The alarms' `no_space_ends` when a client last raised NOSPACE through this member.
-        self.manual_alarm: int | None = None
         #: The time for new entries. It is read for the first entry of a turn, and at each tick.
         self._second = 0
         self._next_warning_at = 0.0
@@ -389,7 +387,7 @@ class Proposals:
         if self._alarm_asked or member.machine.alarms.no_space:
             return
         self._alarm_asked = True
-        self.manual_alarm = None
+        member.machine.alarms.is_manual = False  # of a request that has failed
         member.host.warn(
             "no_space",
             used_bytes=member.used_bytes,

@@ -87,10 +87,17 @@ class MaintenanceService:
     def alarm(self, call: ServedCall, request: AlarmRequest) -> None:
         if request.action == AlarmRequest.GET:
             when_current(call, partial(self._reply_alarms, call, request.alarm))
+        elif request.action == AlarmRequest.ACTIVATE and request.alarm == AlarmType.NOSPACE:
+            self._member.machine.alarms.is_manual = True  # also if the entry is applied after the call's timeout
+            call.propose(Kind.ALARM, request.SerializeToString(), done=partial(self._raised_by_hand, call))
         else:
-            if request.action == AlarmRequest.ACTIVATE and request.alarm == AlarmType.NOSPACE:
-                self._member.proposals.manual_alarm = self._member.machine.alarms.no_space_ends
             call.propose(Kind.ALARM, request.SerializeToString())
+
+    def _raised_by_hand(self, call: ServedCall, result: ApplyResult) -> None:
+        alarms = self._member.machine.alarms
+        if result.error is None:  # an earlier alarm may have ended since the proposal
+            alarms.is_manual = alarms.no_space
+        call.respond(result)
 
     def _reply_alarms(self, call: ServedCall, alarm: int) -> None:
         active = self._member.machine.alarms.active(alarm)

@@ -33,8 +33,7 @@ def is_automatic(member: Member) -> bool:
     By default, a member leaves an alarm that a client has raised through it, until it restarts.
     """
     config = member.config
-    is_manual = member.proposals.manual_alarm == member.machine.alarms.no_space_ends
-    is_kept = config.keeps_alarm or is_manual
+    is_kept = config.keeps_alarm or member.machine.alarms.is_manual
     makes_space = config.is_embedded or config.compacts_when_full
     return config.auto_disarm_nospace or (makes_space and not is_kept)
 

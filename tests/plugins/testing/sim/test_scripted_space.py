@@ -7,6 +7,7 @@ import pytest
 from trimaran.api import errors
 from trimaran.api import messages as pb
 from trimaran_client.requests import Delete, Get
+from trimaran_parts.upkeep import space_alarm
 from trimaran_testing.sim.plan_types import SHARED_LOG
 from trimaran_testing.sim.script import MILD, scripted
 
@@ -19,6 +20,10 @@ def write(cluster, through, key=b"key", times=1):
     for number in range(times):
         value = (b"%r" % cluster.now_s).ljust(VALUE_BYTES)
         cluster.put(key.replace(b"#", b"%d" % number), value, through)
+
+
+def alarm(action, host):
+    return pb.AlarmRequest(action=action, memberID=host.id, alarm=pb.AlarmType.NOSPACE)
 
 
 def fill(cluster, through):
@@ -74,10 +79,42 @@ def test_manual_alarm_that_was_disarmed_does_not_keep_a_later_one():
     with scripted(weather=SMALL) as cluster:
         leader, (full, other) = cluster.leader(), cluster.followers()
         for action, through in ((pb.AlarmRequest.ACTIVATE, leader), (pb.AlarmRequest.DEACTIVATE, other)):
-            request = pb.AlarmRequest(action=action, memberID=leader.id, alarm=pb.AlarmType.NOSPACE)
-            cluster.rpc("Maintenance/Alarm", request, through)
+            cluster.rpc("Maintenance/Alarm", alarm(action, leader), through)
         fill(cluster, full)
         cluster.crash(full)
         cluster.run_until(lambda: not leader.member.is_reachable(full.id))
         cluster.call(Delete(b"live/", b"live0"), leader)
         write(cluster, leader)
+
+
+def test_manual_alarm_stays_although_an_earlier_one_is_disarmed_just_before_it():
+    with scripted(weather=SMALL) as cluster:
+        leader = cluster.leader()
+        cluster.rpc("Maintenance/Alarm", alarm(pb.AlarmRequest.ACTIVATE, leader), leader)
+        for follower in cluster.followers():
+            cluster.hang_disk(follower, 0.2)
+        for action in (pb.AlarmRequest.DEACTIVATE, pb.AlarmRequest.ACTIVATE):
+            cluster.send_rpc("Maintenance/Alarm", alarm(action, leader), leader)
+            cluster.run(0.05)
+        cluster.run(5)
+        assert leader.member.machine.alarms.no_space
+
+
+@pytest.mark.parametrize("is_disarmed", [False, True])
+def test_snapshot_keeps_an_alarm_manual_unless_it_has_ended(is_disarmed):
+    short_log = replace(SMALL.config, snapshot_count=10, catch_up_entries=5)
+    with scripted(weather=replace(SMALL, config=short_log)) as cluster:
+        leader, [follower, _] = cluster.leader(), cluster.followers()
+        for through in (leader, follower):  # the leader would clear the alarm of a member that is cut off
+            cluster.rpc("Maintenance/Alarm", alarm(pb.AlarmRequest.ACTIVATE, follower), through)
+        machine = follower.member.machine
+        cluster.isolate(follower)
+        cluster.run(10)
+        if is_disarmed:
+            cluster.rpc("Maintenance/Alarm", alarm(pb.AlarmRequest.DEACTIVATE, follower), leader)
+        for _ in range(50):
+            cluster.call(Delete(b"missing"), leader)
+        cluster.run(1)
+        cluster.heal()
+        cluster.run_until(lambda: follower.member.machine is not machine)
+        assert space_alarm.is_automatic(follower.member) == is_disarmed
