@@ -6,6 +6,8 @@ from tests.plugins.tasks.backup.live import archived, archiving, contents, newes
 from tests.system.cluster.harness import cluster_of, wait_for
 from tests.system.cluster.history import eventually
 from tests.system.soak.combination import Combination, cluster_with
+from trimaran.runtime.storage.repair_files import write_peers
+from trimaran.state.membership import MemberInfo
 from trimaran_testing.sim.plan_types import Features
 
 pytestmark = [pytest.mark.long, pytest.mark.cluster]
@@ -54,11 +56,15 @@ def test_removed_leader_of_two_is_not_mistaken_for_an_older_copy_of_a_lone_store
         archived(tmp_path)
         wait_for("the removal", lambda: cluster.client(remaining).member_remove(cluster.members[removed].id))
         cluster.wait_exit(removed)
-        archived(tmp_path)
-        cluster.terminate(remaining)  # its note in the archive is later than the removed member's claim
+        # It records this if it applies its removal before the other member refuses its link.
+        write_peers(cluster.members[removed].data_dir, [MemberInfo(cluster.members[remaining].id, "", ())])
+        revision = eventually("a write", lambda: cluster.client(remaining).put(b"k", b"v")).header.revision
+        assert archived(tmp_path).tip.revision == revision
+        cluster.terminate(remaining)
+        assert list(tmp_path.glob("closed-*"))
         cluster.launch(removed)
         cluster.wait_exit(removed)
-        assert "must be added again" in cluster.members[removed].log_text
+        assert "has been permanently removed" in cluster.members[removed].log_text.splitlines()[-1]
 
 
 @pytest.mark.parametrize("state", ["new", "auto"])
