@@ -152,7 +152,7 @@ def restore(
     require_destination(click.get_current_context())
     try:
         # This comes before the target is marked or reserved. --if-needed runs unattended, also for a plain store whose
-        # backup has a key, so it does not ask.
+        # backup has a key, so it asks only if the archive records an encrypted store.
         if flags["encryption_key_file"] and not (plaintext or if_needed):
             advice = "pass --wrappers encrypted --plugin-option wrapper.encrypted.key_file=FILE, or --plaintext"
             require_encrypted(NodeConfig(wrappers=flags["wrappers"]), Plugins(), file, advice)
@@ -175,7 +175,7 @@ def restore(
                 initial_cluster_token=flags["initial_cluster_token"],
             )
             if if_needed:
-                _restore_if_needed(file, config, flags["encryption_key_file"])
+                _restore_if_needed(file, config, flags["encryption_key_file"], plaintext=plaintext)
                 return
             check_target(config.data_dir)  # before a long download
             mark_incomplete(config.data_dir)  # stays after a failure, which a script may ignore
@@ -205,9 +205,9 @@ def restore(
         click.echo(f"restore the other members with: {flag}")
 
 
-def _restore_if_needed(url: str, config: NodeConfig, key_file: Path | None) -> None:
+def _restore_if_needed(url: str, config: NodeConfig, key_file: Path | None, *, plaintext: bool) -> None:
     with keeping_owner(config.data_dir, config.wal_dir):
-        found = restore_if_needed(url, config, Plugins(), key_file)
+        found = restore_if_needed(url, config, Plugins(), key_file, plaintext=plaintext)
     click.echo(f"restored {config.data_dir}: revision {found.restored.revision}" if found else "nothing to restore")
 
 

@@ -95,22 +95,25 @@ class Report(NamedTuple):
 class Witness(NamedTuple):
     """What shows that an archive is this cluster's, and how much a snapshot would add to it.
 
-    It `knows_point` if its log or its record of times has the query's point.
+    It `knows_point` if its log or its record of times has the query's point. It `is_encrypted` if a wrapper encrypts
+    the member's data.
     """
 
     knows_point: bool
     has_random_id: bool
     incarnations: list[int]
     state_bytes: int = 0
+    is_encrypted: bool = False
 
     def encode(self) -> bytes:
+        flags = bytes([self.knows_point, self.has_random_id, self.is_encrypted])
         numbers = (self.state_bytes, *self.incarnations)
-        return bytes([self.knows_point, self.has_random_id]) + b"".join(each.to_bytes(8) for each in numbers)
+        return flags + b"".join(each.to_bytes(8) for each in numbers)
 
     @staticmethod
     def decode(data: bytes) -> Witness:
-        state_bytes, *incarnations = (int.from_bytes(data[at : at + 8]) for at in range(2, len(data), 8))
-        return Witness(bool(data[0]), bool(data[1]), incarnations, state_bytes)
+        state_bytes, *incarnations = (int.from_bytes(data[at : at + 8]) for at in range(3, len(data), 8))
+        return Witness(bool(data[0]), bool(data[1]), incarnations, state_bytes, bool(data[2]))
 
 
 def encode_entries(entries: Iterable[Entry]) -> bytes:

@@ -1,4 +1,7 @@
-"""A folder's note `about`: its retention, and whose it is. Everything here blocks, and raises ArchiveError."""
+"""A folder's note `about`: its retention, whose it is, and whether that store is encrypted.
+
+Everything here blocks, and raises ArchiveError.
+"""
 
 from __future__ import annotations
 
@@ -14,17 +17,21 @@ class About(NamedTuple):
     """A backup folder's retention and owners.
 
     `incarnations` are the members' random numbers. They are replicated, so each member can prove that the folder is its
-    own.
+    own. `is_store_encrypted` cannot be told from the files, because a plain store's backup may have a key too.
     """
 
     retention_s: float
     incarnations: list[int]
+    is_store_encrypted: bool
 
 
 def read_about(folder: Destination) -> About | None:
     """Read the folder's ABOUT note; None for a folder of an older release."""
     found = json.loads(read_note(folder, ABOUT) or b"{}")
-    return About(found["retention_s"], found["incarnations"]) if found else None
+    if not found:
+        return None
+    is_store_encrypted = found.get("is_store_encrypted", False)  # 0.8 does not record it
+    return About(found["retention_s"], found["incarnations"], is_store_encrypted)
 
 
 def write_about(folder: Destination, about: About) -> None:

@@ -30,6 +30,7 @@ from trimaran_backup.run import Failures, Position, Run
 from trimaran_backup.snapshots import save_snapshot
 from trimaran_backup.superseded import delete_superseded
 from trimaran_encrypted.cipher import Key
+from trimaran_support.journal import Witness
 
 #: A listing finds files that someone has deleted. There is one after this many intervals, and at least one per hour.
 _REVIEW_INTERVALS: Final = 60
@@ -178,18 +179,18 @@ class Reviews:
         record = await run.in_thread(partial(read_note, position.folder, AGES))
         run.memory.ages.update(catalog.snapshots, record, trio.current_time())
         witness = await run.witness(position.tip)
-        await self._update_about(position, witness.incarnations)
+        await self._update_about(position, witness)
         if run.options.bounds_files:
             self._files_max = files_per_snapshot(witness.state_bytes)
         if not run.review.is_set():  # otherwise the listing is outdated
             self._publish(catalog)
         return catalog
 
-    async def _update_about(self, position: Position, incarnations: list[int]) -> None:
+    async def _update_about(self, position: Position, witness: Witness) -> None:
         run = self._run
         recorded = await run.in_thread(partial(read_about, position.folder))
         run.retention_s = run.options.retention_s or (recorded.retention_s if recorded else RETENTION_S)
-        about = About(run.retention_s, incarnations)
+        about = About(run.retention_s, witness.incarnations, witness.is_encrypted)
         if about != recorded:
             with self._about_failures.counted():  # a full destination must still expire its files
                 await run.in_thread(partial(write_about, position.folder, about))

@@ -7,6 +7,7 @@ Invariants, with that option:
   starts, the start fails, because an empty store could later supersede the real data.
 - A member accepts writes only once it has claimed the archive, or if it has been its owner. During a rolling
   deployment, the new container therefore waits as a standby until the old one has closed.
+- A folder that records its store as encrypted is restored only into an encrypted store.
 """
 
 from __future__ import annotations
@@ -27,8 +28,9 @@ from trimaran.disk.datadir import check_finished, check_no_failed_restore, is_us
 from trimaran.hooks.loader import Plugins, make_options
 from trimaran.hooks.log import Logger
 from trimaran.hooks.storage import StorageError
-from trimaran.node import EXISTING, ConfigError, Node, NodeConfig, WriteGate, read_identity
+from trimaran.node import EXISTING, ConfigError, Node, NodeConfig, WriteGate, encrypting_wrappers, read_identity
 from trimaran_backup import returning, trimaran_tasks
+from trimaran_backup.about import read_about
 from trimaran_backup.archiver import Archiver
 from trimaran_backup.catalog import Target, has_snapshot
 from trimaran_backup.claims import Root
@@ -321,6 +323,7 @@ class BackupStart:
                     return ownership.update(
                         state=TenureState.CANDIDATE, source=None, claim=0
                     )  # the archive has been removed
+                _refuse_clear_text(latest, self._config, self._plugins, self._key_file)
                 with beside(data_dir, name) as (made, wal_dir):
                     new = replace(self._config, data_dir=made, wal_dir=wal_dir)
                     found = _restore_folder(
@@ -340,6 +343,7 @@ class BackupStart:
             state=TenureState.STANDBY, silent=self._ownership.pulse, is_yielding=self._ownership.tenure.is_yielding
         )
         try:
+            _refuse_clear_text(latest, self._config, self._plugins, self._key_file)
             with beside(self._config.data_dir, "") as (made, wal_dir):
                 new, cluster_id = (
                     replace(self._config, data_dir=made, wal_dir=wal_dir),
@@ -408,11 +412,17 @@ def _require_alone(config: NodeConfig, plugins: Plugins) -> None:
 
 
 def restore_if_needed(
-    url: str, config: NodeConfig, plugins: Plugins, key_file: Path | None, *, may_wait: bool = False
+    url: str,
+    config: NodeConfig,
+    plugins: Plugins,
+    key_file: Path | None,
+    *,
+    may_wait: bool = False,
+    plaintext: bool = False,
 ) -> RestoredPoint | None:
     """Restore into an empty directory; None if it has a store, or there is no backup. Blocks. Raises a StartupError.
 
-    The store `may_wait` if it starts as a standby.
+    The store `may_wait` if it starts as a standby. With `plaintext`, an encrypted store may become a plain one.
     """
     _require_alone(config, plugins)
     try:
@@ -420,16 +430,33 @@ def restore_if_needed(
             return None
         check_no_failed_restore(config.data_dir)
         destination: Destination = open_destination(url, must_exist=True)
-        root = Root(listing(destination))  # first, so that a missing archive leaves no data directory behind
+        # These come first, so that a refusal leaves no data directory behind.
+        root = Root(listing(destination))
+        problems: list[str] = []
+        latest = latest_folder(destination, root, problems.append, may_wait=may_wait)
+        if latest is not None and not plaintext:
+            _refuse_clear_text(latest, config, plugins, key_file)
         with staged(config.data_dir, config.wal_dir) as made:
-            problems: list[str] = []
-            if (latest := latest_folder(destination, root, problems.append, may_wait=may_wait)) is None:
+            if latest is None:
                 require_no_backup_aside(destination, root)
                 return None
             found = _restore_folder(latest, replace(config, data_dir=made), plugins, key_file, _new_tenure())
             return found._replace(problems=[*problems, *found.problems])
     except (ArchiveError, RestoreError, OSError) as error:
         raise StorageError(f"cannot restore the backup into {config.data_dir}: {error}") from error
+
+
+def _refuse_clear_text(latest: LatestFolder, config: NodeConfig, plugins: Plugins, key_file: Path | None) -> None:
+    """Raise RestoreError if the folder's store is encrypted, and the restored one would not be. Blocks."""
+    if key_file is None or encrypting_wrappers(config, plugins):  # without a key, no encrypted file can be read
+        return
+    about = read_about(latest.folder)
+    if about is not None and about.is_store_encrypted:
+        raise RestoreError(
+            f"{latest.folder} is the backup of an encrypted store, but its data would be stored in clear text: select "
+            "the store's wrapper (--wrappers encrypted --plugin-option wrapper.encrypted.key_file=FILE). To decrypt it, "
+            "restore it into an empty directory with `trimaran snapshot restore --plaintext`"
+        )
 
 
 def _new_tenure(state: TenureState = TenureState.CANDIDATE, silent: str = "", *, is_yielding: bool = False) -> Tenure:

@@ -78,6 +78,7 @@ def _like_snapshot(needs: Needs, query: Query) -> None:
 class Journal:
     def __init__(self, member: Member, port: StorePort, check_state: Callable[[], Steps]) -> None:
         self._member = member
+        self._is_encrypted = port.wrappers.encrypts
         self._streams = SnapshotStreams(member, port, check_state)
         self._start_over(member.machine.applied_index)
         if member.consensus is not None:  # after a restart, the log has what was not archived yet
@@ -107,7 +108,8 @@ class Journal:
         link = self._link(after, Point(self._recent.last_index, member.store.revision, 0, 0))
         is_dated = link is Link.GAP and after.made != 0 and member.machine.times.second_of(after.revision) == after.made
         incarnations = sorted(each.incarnation for each in member.machine.members.all() if each.incarnation)
-        witness = Witness(link is Link.CONTINUES or is_dated, member.consensus is None, incarnations, member.used_bytes)
+        knows_point = link is Link.CONTINUES or is_dated
+        witness = Witness(knows_point, member.consensus is None, incarnations, member.used_bytes, self._is_encrypted)
         call.reply(BytesValue(value=witness.encode()).SerializeToString())
 
     def read(self, call: ServedCall, query: Query) -> None:

@@ -1,5 +1,6 @@
 """Starts that would lose a backup or its data: each is refused, changes nothing, and has a remedy that works."""
 
+import json
 import os
 import shutil
 import subprocess
@@ -16,6 +17,8 @@ from trimaran import ConfigError, StartupError, StorageError, open_node_blocking
 from trimaran_backup import ownership
 from trimaran_backup.directory import Directory
 from trimaran_backup.errors import ArchiveError
+from trimaran_backup.files import read_note, write_note
+from trimaran_backup.urls import open_destination
 
 pytestmark = pytest.mark.usefixtures("quick_archive")
 MANUAL = {"backup_restore": False}
@@ -206,3 +209,59 @@ def test_store_that_began_without_a_backup_is_compared_once_the_archive_responds
         run("empty", **MANUAL)
     with refused(StorageError, "was created without a backup"):
         run("empty", **MANUAL)
+
+
+# An encrypted store's backup.
+
+ENCRYPTED = {"wrappers": "encrypted", "plugin_options": {"wrapper.encrypted": {"key_file": "data.key"}}}
+BACKUP_KEY = {"backup_key_file": "data.key"}
+IF_NEEDED = ("snapshot", "restore", "backup", "--data-dir", "new", "--if-needed", "--encryption-key-file", "data.key")
+
+
+@pytest.fixture
+def _key(quick_archive):
+    cli("encryption", "add-key", "data.key")
+
+
+@pytest.mark.usefixtures("_key")
+def test_automatic_restore_does_not_decrypt_a_store():
+    run("old", **ENCRYPTED)
+    with refused(StorageError, "backup of an encrypted store.*--wrappers encrypted"):
+        run("new", **BACKUP_KEY)
+    assert not os.path.exists("new")
+    assert run("new", **ENCRYPTED) == 2
+
+
+@pytest.mark.usefixtures("_key")
+def test_plain_store_that_is_behind_does_not_decrypt_its_successor():
+    run("plain", **BACKUP_KEY)
+    run("encrypted", **ENCRYPTED)
+    with refused(StorageError, "backup of an encrypted store", "backup"):
+        run("plain", **BACKUP_KEY)
+    assert not os.path.exists("plain/set-aside")
+
+
+@pytest.mark.usefixtures("_key")
+def test_restore_if_needed_decrypts_only_if_asked():
+    run("old", **ENCRYPTED)
+    assert "--plaintext" in cli(*IF_NEEDED, exit_code=1).stderr
+    assert not os.path.exists("new")
+    cli(*IF_NEEDED, "--plaintext")
+    assert [run("new", **BACKUP_KEY), run("next", **BACKUP_KEY)] == [2, 3]
+
+
+@pytest.mark.usefixtures("_key")
+def test_plain_store_with_a_backup_key_is_restored_without_asking():
+    assert [run("old", **BACKUP_KEY), run("next", **BACKUP_KEY)] == [1, 2]
+    assert "revision 3" in cli(*IF_NEEDED).stdout
+
+
+@pytest.mark.usefixtures("_key")
+def test_backup_that_does_not_record_its_encryption_is_restored():
+    """Release 0.8 writes only these two fields, and ignores others."""
+    run("old", **ENCRYPTED)
+    [path] = Path("backup").glob("*/about")
+    folder = open_destination(str(path.parent))
+    about = json.loads(read_note(folder, "about"))
+    write_note(folder, "about", json.dumps({name: about[name] for name in ("retention_s", "incarnations")}).encode())
+    assert run("new", **BACKUP_KEY) == 2
