@@ -165,7 +165,13 @@ class MigrateCommand:
 
         async with self._connection as source, self._destination as destination, trio.open_nursery() as nursery:
             nursery.start_soon(_report_stages, self._progress)
-            copied = await migrate_into(source, destination, stop_writes=self._stop(), progress=self._progress)
+            copied = await migrate_into(
+                source,
+                destination,
+                stop_writes=self._stop(),
+                progress=self._progress,
+                plaintext=self._flags["plaintext"],
+            )
             nursery.cancel_scope.cancel()
         return copied
 

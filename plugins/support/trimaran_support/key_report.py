@@ -43,6 +43,10 @@ class KeyReport(NamedTuple):
     encrypts: bool = False
 
     @property
+    def is_encrypted(self) -> bool:
+        return self.encrypts or bool(self.active)  # a member of 0.8 sends only `active`
+
+    @property
     def missing(self) -> list[str]:
         return [key for key in self.needed if key not in self.in_file]
 

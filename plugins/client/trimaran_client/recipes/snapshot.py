@@ -165,8 +165,7 @@ async def require_unencrypted(client: Client, endpoint: str | None = None) -> No
         raise
     except TimeoutError as error:
         raise PlaintextRefused(f"the member may be encrypted, and has not said so in {_NEXT_BYTE_S:g} s") from error
-    report = KeyReport.decode(response)
-    if report.encrypts or report.active:  # a member of 0.8 sends only `active`
+    if KeyReport.decode(response).is_encrypted:
         raise PlaintextRefused("the member is encrypted")
 
 

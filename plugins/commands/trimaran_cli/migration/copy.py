@@ -14,10 +14,14 @@ from typing import NoReturn
 
 import anyio
 
+from trimaran.api.errors import ApiError
+from trimaran_cli.ctl.member_keys import reason_of, report_of
+from trimaran_cli.ctl.session import members_of
 from trimaran_cli.migration.cutover import Follower, MigrationProgress
 from trimaran_cli.migration.fence import MigrationFailed, WriteFreeze, check_no_fence
 from trimaran_client.client import Client
 from trimaran_client.recipes.mirror import Copy
+from trimaran_client.recipes.snapshot import PlaintextRefused, require_unencrypted
 from trimaran_client.scanning import Scan
 from trimaran_client.values import KeyValue
 
@@ -39,16 +43,21 @@ async def migrate_into(
     stop_writes: Callable[[], Awaitable[object]] | None = None,
     endpoint: str | None = None,
     progress: MigrationProgress | None = None,
+    plaintext: bool = False,
 ) -> Copied:
     """Copy all keys of `source` into the empty `destination`.
 
     `stop_writes` and `endpoint` are the same as for `migrate`. Raises MigrationFailed, WatchCompacted, ApiError or the
     errors of `stop_writes`. After an error or a cancellation, a fence set by this function is removed, and the
     destination has some of the keys.
+
+    An encrypted source needs a destination whose members are all encrypted, or `plaintext=True`.
     """
     if (await destination.get_prefix("", count_only=True)).count:
         raise MigrationFailed("the destination already has keys: choose an empty one, or use a mirror (make-mirror)")
     await check_no_fence(source)
+    if not plaintext:
+        await _refuse_clear_text(source, destination, endpoint)
     progress = progress or MigrationProgress()
     async with WriteFreeze(source, endpoint, stop_writes) as stopping, Copy(source, destination) as copy:
         following = _Following(source, copy, progress)
@@ -58,6 +67,30 @@ async def migrate_into(
         )
     progress.stage = "done"
     return Copied(progress.revision, *moved, anyio.current_time() - stopping.since)
+
+
+async def _refuse_clear_text(source: Client, destination: Client, endpoint: str | None) -> None:
+    try:
+        await require_unencrypted(source, endpoint)
+    except PlaintextRefused as error:
+        if problem := await _lack_of_encryption(destination):
+            raise MigrationFailed(
+                f"at the source, {error.reason}, but {problem}: choose an encrypted destination, or pass --plaintext"
+            ) from error
+
+
+async def _lack_of_encryption(destination: Client) -> str:
+    """Why the destination may store data in clear text; empty if it does not. Each Raft member has its own wrappers."""
+    try:
+        if (await report_of(destination)).has_shared_log:  # an encrypted one, which refuses unencrypted members
+            return ""
+        for member in await members_of(destination):
+            report = await report_of(destination, member.ID)
+            if not report.is_encrypted:
+                return f"the destination's member {member.ID:x} would store its data in clear text"
+    except ApiError as error:  # etcd, a denial, or a member that is down
+        return f"the destination is not known to be encrypted ({reason_of(error)})"
+    return ""
 
 
 async def _compare(theirs: Scan, ours: Scan) -> tuple[int, int]:
