@@ -7,6 +7,7 @@ embedded/         `open_node`: a node in the program's own process
 The remaining modules are that host:
 
 process.py        settings for a process that only runs a node
+client_log.py     hides an encrypted store's keys in the log of such a process
 counters.py       tells clients which cached reads are outdated
 sharing.py        listens in the data directory, and releases the locks of dead clients
 server.py         `trimaran serve` as the host

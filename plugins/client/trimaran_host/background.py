@@ -31,6 +31,7 @@ from trimaran.hooks.loader import Plugins
 from trimaran.node import ConfigError, Node, NodeConfig
 from trimaran_backup.launcher import FIRST_SNAPSHOT_S, Launcher
 from trimaran_client.file_locks import LockFile
+from trimaran_host.client_log import hide_client_keys
 from trimaran_host.closed_store import guest_settings
 from trimaran_host.default_cache import open_with_cache
 from trimaran_host.ports import record_ports
@@ -170,6 +171,7 @@ class _Host:
     async def _serve(self, resolved: Resolved) -> None:
         run, values, terms = self._run, resolved.values, self._run.read_terms() or self._terms
         log = NoticeLog(node_logger(values), run, values["name"], LOG_LEVELS[values["log_level"]])
+        hide_client_keys(resolved.config)
         record_ports(run, resolved.config)
         run.clear_waived()
         is_clustered = False

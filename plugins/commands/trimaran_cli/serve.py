@@ -22,6 +22,7 @@ from trimaran_backup.launcher import Launcher as BackupLauncher
 from trimaran_cli.memory import keep_freed_memory
 from trimaran_cli.settings import SettingsCommand, doubtful, not_followed, refuse_variables, serve_flags, with_places
 from trimaran_cli.supervisor import Supervisor
+from trimaran_host.client_log import hide_client_keys
 from trimaran_host.process import tune_process
 from trimaran_host.server import mark_earlier_backup, sharing_as_server
 from trimaran_host.starting.discovery import Discovery
@@ -122,6 +123,7 @@ async def _serve(config: NodeConfig, discovery: Discovery, log: Logger, flags: M
         async with trio.open_nursery() as nursery:
             nursery.start_soon(hear)
             nursery.start_soon(supervisor.pat)
+            hide_client_keys(config)
             with starting:
                 async with (
                     start_node(config, discovery, Plugins(), log, BackupLauncher(outdated)) as node,

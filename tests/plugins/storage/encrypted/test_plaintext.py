@@ -8,8 +8,9 @@ from pathlib import Path
 import pytest
 
 from tests.plugins.commands.composed import cli
-from tests.servers import free_ports
-from trimaran import open_node_blocking
+from tests.servers import free_ports, running, trimaran
+from tests.system.cluster.harness import wait_for
+from trimaran import connect_blocking, open_node_blocking, open_store_blocking
 from trimaran.api.policy import Authorizer, allow, deny
 from trimaran.recipes import PlaintextRefused, restore_snapshot, save_snapshot_blocking
 from trimaran_support.key_report import STATUS_PATH
@@ -72,6 +73,28 @@ def test_migrate(source):
     refused_until_asked("migrate", *source, "--data-dir", "new", "--stop-command", "true")
 
 
+def test_migrate_into_a_running_cluster(source):
+    with open_node_blocking(data_dir="new", listen_client_urls=["http://127.0.0.1:0"]) as plain:
+        refused_until_asked("migrate", *source, "--dest-endpoints", plain.client_urls[0], "--stop-command", "true")
+
+
+def test_migrate_into_an_encrypted_cluster_does_not_ask(source):
+    with open_node_blocking(data_dir="new", listen_client_urls=["http://127.0.0.1:0"], **ENCRYPTED) as new:
+        cli("migrate", *source, "--dest-endpoints", new.client_urls[0], "--stop-command", "true")
+        assert new.get("k").value == SECRET
+
+
+def test_migrate_into_a_cluster_that_does_not_say(source):
+    def authorize(principal, action):
+        return deny("no") if action.rpc == STATUS_PATH else allow()
+
+    settings = ENCRYPTED | {"listen_client_urls": ["http://127.0.0.1:0"], "authorization": [Authorizer(authorize)]}
+    with open_node_blocking(data_dir="new", **settings) as new:
+        words = ("migrate", *source, "--dest-endpoints", new.client_urls[0], "--stop-command", "true")
+        assert "not known to be encrypted" in cli(*words, code=1)
+        assert new.get("k") is None
+
+
 def test_save_snapshot(node):
     with pytest.raises(PlaintextRefused, match=r"is encrypted.*plaintext=True"):
         save_snapshot_blocking(node, "saved.db")
@@ -118,3 +141,49 @@ def test_slow_request_names_its_key_only_without_encryption(settings, caplog):
         node.put("patients/ada", b"")
     assert "slow_request" in caplog.text
     assert ("patients/ada" in caplog.text) == (not settings)
+
+
+#: A queue warns of a key that it has not enqueued. The exception is logged as a consumer logs a job's.
+WARNING_TASK = """
+import logging, trio
+from trimaran.hooks import hookimpl
+from trimaran.hooks.tasks import RunsOn, TaskPlugin
+async def run(client):
+    key = "patients/ada"
+    await client.put(key, b"")
+    await client.queue("patients").dequeue()
+    try:
+        raise KeyError(key)
+    except KeyError:
+        logging.getLogger("trimaran.client").exception("a job has failed")
+    await client.put("done", b"")
+    await trio.sleep_forever()
+@hookimpl
+def trimaran_tasks():
+    return TaskPlugin("warns", "", lambda options: run, RunsOn.ONE_MEMBER)
+"""
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("settings", [{}, ENCRYPTED], ids=["plain", "encrypted"])
+def test_client_of_a_task_names_keys_in_the_hosts_log_only_without_encryption(settings):
+    Path("warns.py").write_text(WARNING_TASK)
+    with open_store_blocking("data", tasks=["warns.py"], **settings) as store:
+        wait_for("the task", lambda: store.get("done"))
+    check_warnings(Path("data/trimaran.run/host.log").read_text(), names_keys=not settings)
+
+
+@pytest.mark.long
+def test_client_of_a_task_names_no_keys_in_an_encrypted_servers_log(tmp_path):
+    Path("warns.py").write_text(WARNING_TASK)
+    flags = ("--tasks", str(tmp_path / "warns.py"), "--wrappers", "encrypted")
+    option = ("--plugin-option", f"wrapper.encrypted.key_file={tmp_path / 'data.key'}")
+    with running(trimaran(tmp_path / "server", *flags, *option)) as server, connect_blocking(server.url) as client:
+        wait_for("the task", lambda: client.get("done"))
+    check_warnings((server.directory / "server.log").read_text(), names_keys=False)
+
+
+def check_warnings(log, *, names_keys):
+    assert "which it had not enqueued" in log
+    assert "KeyError" in log
+    assert ("patients/ada" in log) == names_keys
