@@ -56,6 +56,7 @@ from trimaran.runtime.hosting.auth import OpenedPlugins, make_providers, open_pl
 from trimaran.runtime.hosting.policy import Policies, open_policies
 from trimaran.runtime.interface import NodeStatus, Timers
 from trimaran.runtime.links.peers import Peers
+from trimaran.runtime.links.plaintext_join import refuse_plaintext_join
 from trimaran.runtime.parts import Frontends, Parts, Services, Tasks
 from trimaran.runtime.storage.disk_monitor import DiskMonitor
 from trimaran.runtime.storage.identity import warn_if_replaced
@@ -508,6 +509,7 @@ async def open_node(
             auth = open_plugins(config, plugins, log, policies)
             initial = [KnownPeer(0, url) for urls in config.initial_peer_urls().values() for url in urls]
             peers = Peers(config, plugins, log, initial if config.clustered else ())
+            peers.is_encrypted = stores.wrappers.encrypts
             try:
                 host = TrioHost(config, log, parts.slowness)
                 resources = Resources(
@@ -537,6 +539,9 @@ async def _running(
     config, peers, log = resources.config, resources.peers, resources.host.log
     try:
         async with trio.open_nursery() as nursery, engine.start(resources, nursery) as member:
+            is_joining = engine.stores_data and not member.machine.members
+            if is_joining and resources.stores.data_dir is not None:
+                await refuse_plaintext_join(config, peers)
             # Data that arrives in a snapshot has been verified already.
             has_old_data = engine.stores_data and member.machine.applied_index > 0
             node = Node(parts, resources, engine, member, services, policies, auth, make_tasks)

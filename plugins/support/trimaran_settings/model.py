@@ -329,6 +329,9 @@ class NodeSettings(_PythonOnly, total=False):
         Boolean,
         Help("If this member's state is damaged, fetch it from another member and continue, instead of stopping."),
     ]
+    allow_plaintext_join: Annotated[
+        Boolean, Help("Join an encrypted cluster even if no wrapper encrypts this member's data.")
+    ]
     cert_file: Annotated[
         File, Help("PEM file with the server certificate for clients (https)."), Field("client_tls", "cert_file")
     ]

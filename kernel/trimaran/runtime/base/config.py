@@ -165,6 +165,8 @@ class NodeConfig(SharedSettings):
     state_cache_dir: Path | None = None
     #: Whether a member whose state is damaged replaces it with another member's. Otherwise it stops.
     auto_repair: bool = True
+    #: Whether a member without an encrypting wrapper may join an encrypted cluster.
+    allow_plaintext_join: bool = False
 
     def __post_init__(self) -> None:
         if not self.authorization:

@@ -21,6 +21,10 @@ PROTOCOL_VERSION = 1
 #: Ends the response REMOVED if the member may have writes that the cluster lacks. It is part of the protocol.
 BY_FORCE = " by --force-new-cluster"
 
+#: Ends an encrypted member's welcome to MEMBERS and JOIN. It is part of the protocol. In a list of members, it is the
+#: protobuf field 2047, which release 0.8 skips.
+ENCRYPTED = b"\xfa\x7f\x09encrypted"
+
 _HEAD = Struct(">BBQQQHHH")
 #: Follows the head since version 3.7.1.
 _INCARNATION = Struct(">Q")

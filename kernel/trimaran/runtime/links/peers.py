@@ -34,6 +34,7 @@ from trimaran.metrics.peer import PeerMetrics
 from trimaran.order import LogDivergedError, LogLostError, Message, ProtocolError
 from trimaran.runtime.base.config import AUTO, ConfigError, NodeConfig
 from trimaran.runtime.links.greeting import (
+    ENCRYPTED,
     DataLostError,
     Greeting,
     GreetingResult,
@@ -138,6 +139,9 @@ class Peers:
         self._own = self._cluster = 0
         #: The incarnation of the data directory; set during startup.
         self.incarnation = 0
+        #: Whether a wrapper encrypts this member's data; set during startup. And whether another member has said so.
+        self.is_encrypted = False
+        self.has_met_encrypted = False
         #: Set for `--initial-cluster-state auto`: serves a JOIN link, and learns who dials while this member starts.
         self.on_join: Callable[[Link], Awaitable[None]] | None = None
         self.on_dialed: Callable[[int], None] | None = None
@@ -309,7 +313,9 @@ class Peers:
         link = await self._transport(url).dial(canonical(url), greeting.encode())
         try:
             with trio.move_on_after(_GREETING_S):
-                return link, accepted_data(link.remote, await link.receive())
+                response = accepted_data(link.remote, await link.receive())
+                self.has_met_encrypted |= response.endswith(ENCRYPTED)
+                return link, response
             raise LinkError(f"{url} did not respond to the greeting within {_GREETING_S:g} s")
         except BaseException:
             with trio.CancelScope(shield=True):
@@ -379,7 +385,7 @@ class Peers:
         result, reason = inbox.check_sender(greeting, link.proved)
         asked = result is GreetingResult.WELCOME and greeting.purpose is Purpose.MEMBERS
         peer = self._peers.get(greeting.sender)
-        response = inbox.roster() if asked else reason.encode()
+        response = inbox.roster() + self._encryption_mark() if asked else reason.encode()
         if result is GreetingResult.WELCOME and greeting.purpose in _WITNESSED and peer is not None:
             response = peer.witness.record(greeting.incarnation)
         await link.send([bytes([result]) + response])
@@ -405,8 +411,11 @@ class Peers:
         if self.on_join is None:
             await link.send([bytes([GreetingResult.REFUSED]) + b"it does not run with --initial-cluster-state auto"])
             return
-        await link.send([bytes([GreetingResult.WELCOME])])
+        await link.send([bytes([GreetingResult.WELCOME]) + self._encryption_mark()])
         await self.on_join(link)
+
+    def _encryption_mark(self) -> bytes:
+        return ENCRYPTED if self.is_encrypted else b""
 
     async def _listen(self, link: Link, greeting: Greeting, inbox: Inbox) -> None:
         if greeting.purpose is Purpose.SNAPSHOT:

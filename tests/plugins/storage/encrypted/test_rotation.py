@@ -2,14 +2,16 @@
 
 import json
 import os
+import shutil
 import subprocess
 import sys
 from contextlib import ExitStack
+from functools import partial
 
 import pytest
 
 import trimaran
-from tests.plugins.storage.encrypted.keys import SECRET, activate_new_key, add_key, cli, encrypted
+from tests.plugins.storage.encrypted.keys import SECRET, activate_new_key, add_key, cli, encrypted, files_in
 from tests.servers import REPOSITORY, child_environment, free_port
 from tests.system.cluster.harness import wait_for
 from trimaran.hooks.storage import StorageForeignError
@@ -43,14 +45,14 @@ class Members:
         self._folder, self._stack = folder, stack
         self.urls, self.logs = {}, {}
 
-    def open(self, name, **settings):
+    def open(self, name, state="", **settings):
         url = self.urls.setdefault(name, f"http://127.0.0.1:{free_port()}")
         node = trimaran.open_node_blocking(
             name=name,
             data_dir=self._folder / name,
             listen_peer_urls=url,
             initial_cluster=",".join(f"{each}={url}" for each, url in self.urls.items()),
-            initial_cluster_state="new" if name == "server" else "existing",
+            initial_cluster_state=state or ("new" if name == "server" else "existing"),
             log=self.logs.setdefault(name, KeptLog()),
             **(CLIENTS if name == "server" else {}),
             **settings,
@@ -210,13 +212,42 @@ def test_member_that_missed_a_whole_rotation_follows_once_it_sees_the_new_key_in
 
 @pytest.mark.parametrize("encrypted_one", ["server", "learner"])
 def test_both_sides_warn_of_an_unencrypted_member(members, key_file, encrypted_one):
-    settings = {"server": {}, "learner": {}, encrypted_one: encrypted(key_file)}
+    settings = {"server": {}, "learner": {"allow_plaintext_join": True}, encrypted_one: encrypted(key_file)}
     server = members.open("server", **settings["server"])
     members.add_learner(server, "learner", **settings["learner"])
     [plain] = [each for each in ask("status", server, exit_code=1)[0].values() if each["problem"] == "not encrypted"]
     assert plain["name"] != encrypted_one
     for log in members.logs.values():
         assert [each["unencrypted"] for each in logged(log, "member_not_encrypted")] == [plain["id"]]
+
+
+@pytest.mark.parametrize("state", ["existing", "auto"])
+def test_unencrypted_member_joins_an_encrypted_cluster_only_if_asked(members, key_file, tmp_path, state):
+    server = members.open("server", state="auto", **encrypted(key_file))
+    server.put("k", SECRET)
+    join = partial(members.add_learner, server) if state == "existing" else members.open
+    with pytest.raises(trimaran.ConfigError, match=r"cluster is encrypted.*--allow-plaintext-join"):
+        join("plain", state=state)
+    with pytest.raises(trimaran.ConfigError, match="cluster is encrypted"):  # a supervisor restarts it
+        members.open("plain", state=state)
+    assert not any(SECRET in content for content in files_in(tmp_path / "plain").values())
+    assert members.open("plain", state=state, allow_plaintext_join=True).get("k", serializable=True).value == SECRET
+
+
+def test_refused_member_joins_with_the_wrapper(members, key_file, tmp_path):
+    server = members.open("server", **encrypted(key_file))
+    members.urls["new"] = f"http://127.0.0.1:{free_port()}"
+    server.cluster.add([members.urls["new"]])  # the cluster has no quorum until it runs
+    with pytest.raises(trimaran.ConfigError, match="new data directory"):
+        members.open("new")
+    shutil.rmtree(tmp_path / "new")
+    members.open("new", **encrypted(key_file)).put("k", SECRET)
+
+
+def test_unencrypted_member_joins_while_a_voter_is_unencrypted(members, key_file):
+    server = members.open("server", max_learners=2)
+    members.add_learner(server, "encrypted", max_learners=2, **encrypted(key_file))
+    members.add_learner(server, "plain", max_learners=2)
 
 
 def test_status_of_a_plain_cluster_is_an_error(members):
