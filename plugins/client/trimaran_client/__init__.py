@@ -34,6 +34,7 @@ system_tasks.py        background tasks under trio
 tasks.py               the background tasks of an object
 timeouts.py            the deadline of a call
 in_progress.py         the jobs and runs that a stop waits for
+holders.py             the locks in use, which a close waits for
 workers.py             stops background work before its client closes
 detached.py            interrupted calls, and clean-ups
 threads/               runs a client in a thread of its own

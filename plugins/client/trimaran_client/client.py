@@ -143,7 +143,8 @@ class Client(SessionClient):
         Entering raises TimeoutError after `timeout_s`, and RuntimeError if this thread or task would wait
         for itself: it is already inside this lock object's block, or there is no timeout and an enclosing
         `with` has the same name. It raises SessionLost or LockLost if an outage or a deletion has cost it
-        its place among the waiters.
+        its place among the waiters. Exiting raises LockLost if the lock was lost, and the program has not
+        seen that through `lost`, `check`, `wait_lost` or `cancel_on_loss`.
         """
         return Lock(self, name, ttl_s=ttl_s, timeout_s=timeout_s, label=label)
 

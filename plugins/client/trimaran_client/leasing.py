@@ -124,6 +124,11 @@ class HeldLease(Named):
         """When it is lost without another renewal, by `lease_expiry.now`."""
         return self._held().ends_at
 
+    @property
+    def _is_own(self) -> bool:
+        """Whether it may be revoked as soon as this process has ended."""
+        return self._revoke and not self._may_be_reused
+
     async def wait_lost(self) -> None:
         """Return once the lease is lost."""
         if not self.lost:
@@ -153,8 +158,7 @@ class HeldLease(Named):
         lease_id, granted = lease_id or self._new_id(), None
         try:
             granted = await self._backend.lease_grant(ttl_s, lease_id)
-            is_own = self._revoke and not self._may_be_reused
-            return await self._start_renewing(TimedGrant(granted.id, granted.ttl_s, sent_at, is_own))
+            return await self._start_renewing(TimedGrant(granted.id, granted.ttl_s, sent_at, self._is_own))
         except ApiError as error:
             revoke = partial(self._until_gone, partial(self._backend.lease_revoke, lease_id), sent_at + ttl_s)
             if not self._may_be_reused and (granted is not None or not error.retry_safe):

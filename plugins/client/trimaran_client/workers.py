@@ -1,4 +1,4 @@
-"""Tracks what must stop before its client closes: background/worker.py, locks/spare_leases.py and open `take` blocks."""
+"""Tracks what must stop before its client closes: background/worker.py, locks/spare_leases.py and open blocks."""
 
 from __future__ import annotations
 
@@ -14,9 +14,11 @@ import anyio
 from trimaran_client.closed import ClientClosed, running_loop
 from trimaran_client.durations import seconds
 from trimaran_client.forking import Process
+from trimaran_client.holders import Holders
 from trimaran_client.in_progress import POLL_S, Doer, Work, in_progress
 from trimaran_client.log_relay import LOG
 from trimaran_client.tasks import task_identity, wait_uninterrupted
+from trimaran_client.timeouts import GRACE_S
 
 #: How long a closing client lets a run continue by default. Docker allows 10 s for the whole shutdown.
 DRAIN_S: Final = 5.0
@@ -60,6 +62,7 @@ class Workers:
         self._closing: list[object] = []
         #: The threads or tasks that wait for the client to close, and so cannot finish their jobs.
         self.closers: list[object] = []
+        self.holders = Holders()
 
     def add(self, worker: Stoppable) -> None:
         self._places[worker] = Process.current, running_loop()
@@ -107,7 +110,7 @@ class Workers:
             self._interrupt()
 
     async def drain(self) -> None:
-        """Stop the workers, and give the open blocks of `take` the same time."""
+        """Stop the workers, and give the open blocks of `take` and of locks the same time."""
         began = anyio.current_time() - in_progress().waited_s
         with self.closing():
             await self.stop_all()
@@ -116,6 +119,10 @@ class Workers:
                     await anyio.sleep(POLL_S)
         for work in self._blocks():
             LOG.warning("%s has not finished in time (stop_timeout_s), and will be delivered again", work.what)
+        # Last, because a job may take locks, and a leader may have started the workers.
+        ends_at = max(began + DRAIN_S, anyio.current_time() + GRACE_S)
+        with self.closing():
+            await self.holders.drain(ends_at, [*self.closers, task_identity()])
 
     def _blocks(self) -> list[Work]:
         ended = [] if (main := threading.main_thread()).is_alive() else [main]
@@ -131,7 +138,7 @@ class Workers:
         Waits without a limit for a periodic function that does not stop, because its lock ends with the client.
         """
         try:
-            if wait and (self._places or in_progress().work):
+            if wait:
                 await self.drain()
         finally:
             for key, work in in_progress().work.copy().items():

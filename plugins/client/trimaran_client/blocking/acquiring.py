@@ -14,6 +14,7 @@ from trimaran_client.blocking.adapters import Adapter
 from trimaran_client.blocking.waiting import complete
 from trimaran_client.closed import ClientClosed
 from trimaran_client.detached import IF_MISSED
+from trimaran_client.holders import CALLING_THREAD
 from trimaran_client.threads.crossing import PortalCall
 from trimaran_client.threads.portal import Portal
 
@@ -34,6 +35,7 @@ class _Acquisition(PortalCall[T]):
 
         super().__init__(method, undo, is_ordered=True)
         self.context.run(IF_MISSED.set, clean_ups)
+        self.context.run(CALLING_THREAD.set, threading.current_thread())
         self.portal = portal
         self.was_given_up = False
 

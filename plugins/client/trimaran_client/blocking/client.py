@@ -38,7 +38,7 @@ from trimaran_client.blocking.watching import BlockingHeldLease, BlockingScan, B
 from trimaran_client.client import Client
 from trimaran_client.codec import Codec
 from trimaran_client.counting import UncontendedCounters
-from trimaran_client.detached import begin_closing
+from trimaran_client.detached import begin_closing, workers_of
 from trimaran_client.expiring_rpc import NeedsLoop
 from trimaran_client.locks.session import TTL_S
 from trimaran_client.periodic.schedule import NextTime
@@ -332,11 +332,14 @@ class OpenClient(BlockingClient):
         >>> other = trimaran.open_store_blocking("data")
         >>> other.close()
 
-        Threads that are blocked in a call raise ClientClosed.
+        It first waits up to 5 s for other threads to finish their jobs, and to leave the blocks of their locks. A lock
+        that is still in use then is not released. Threads that are blocked in a call raise ClientClosed.
         """
         portal = self.binding.latest().portal
         portal.check_may_wait()
-        begin_closing(self.binding.latest().inner.backend, threading.current_thread())
+        backend = self.binding.latest().inner.backend
+        begin_closing(backend, threading.current_thread())
+        portal.before_close(workers_of(backend).drain)
         give_up_acquisitions(portal)
         portal.close_and_wait()
         if not portal.is_forked:

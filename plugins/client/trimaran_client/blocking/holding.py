@@ -27,10 +27,11 @@ import trio
 from trimaran_client.blocking.waiting import LOSSES, begin, held_back_after_loss, wait_unless_lost
 from trimaran_client.closed import ClientClosed
 from trimaran_client.detached import Missed
+from trimaran_client.holders import CALLING_THREAD, Outlasted
 from trimaran_client.locks.claim import Claim, Holder
-from trimaran_client.log_relay import LOG
 from trimaran_client.threads.crossing import Outcome, PortalCall, wait_any
 from trimaran_client.threads.portal import Portal
+from trimaran_client.timeouts import GRACE_S
 
 B = TypeVar("B")
 C = TypeVar("C")
@@ -51,6 +52,9 @@ class EnteredBlock(Generic[C]):
         self._leaving = trio.Event()
         self._body: Body = (None, None, None)
         self._call = PortalCall(self._run, is_ordered=True)
+        self._call.context.run(CALLING_THREAD.set, threading.current_thread())
+        #: The lock, permit or leadership that the thread was still using when the client closed.
+        self._outlasting: Claim | None = None
         self._bound_exit: weakref.ref[Any] | None = None
         #: The program has not seen that it was entered.
         self.was_missed = False
@@ -91,6 +95,8 @@ class EnteredBlock(Generic[C]):
         self._portal.post(self._leaving.set)
         wait_any((self._call,))
         if isinstance(self._call.error, ClientClosed):
+            if self._outlasting is not None:
+                self._outlasting._end_after_close(body[1])
             return False  # the client has closed, and its own block raises the reason
         return self._call.result()
 
@@ -109,13 +115,22 @@ class EnteredBlock(Generic[C]):
             await self._leaving.wait()
         except BaseException as error:
             claim = value._claim if isinstance(value, Holder) else value
-            # A job is a subclass, and is simply delivered again.
-            if type(claim) is Claim and not (self.is_abandoned or self._leaving.is_set()):
-                claim._warn_of_closing()
-            cause = Missed() if self.was_missed else error
+            if type(claim) is Claim and not self.is_abandoned:  # a job is a subclass, and is simply delivered again
+                await self._outlast_close(claim, error)
+            cause = Missed() if self.was_missed else Outlasted() if self._outlasting else error
             await manager.__aexit__(type(cause), cause, cause.__traceback__)
             raise
         return bool(await manager.__aexit__(*self._body))
+
+    async def _outlast_close(self, claim: Claim, closing: BaseException) -> None:
+        if claim._kept_until is not None:
+            # The close has just ended the thread's calls, such as a watch's. If that ends the block, release the lock.
+            with trio.move_on_after(GRACE_S, shield=True):
+                await self._leaving.wait()
+            if self._leaving.is_set():
+                await claim.abandon(closing)
+        if not (self._leaving.is_set() or claim.is_leaving):
+            self._outlasting = claim
 
 
 class _Statement(threading.local):
@@ -262,16 +277,19 @@ class _LossBlock(EnteredBlock[None]):
         self._losses.append(self._call)
 
     def leave(self, body: Body) -> bool:
-        error = self._call.error  # only the task has got it, unless the thread has made a call since
-        if error and not (body[0] or LOSSES.raised > self._raised_before or isinstance(error, ClientClosed)):
-            LOG.warning("%s. cancel_on_loss could not interrupt the thread, which made no call", error)
+        self._forget()
+        if body[0] is None and LOSSES.raised == self._raised_before:
+            return super().leave(body)  # raises a loss that could not interrupt the thread, because it made no call
         self.abandon()
         return False
 
     def abandon(self, _guard: object = None) -> None:
+        self._forget()
+        super().abandon()
+
+    def _forget(self) -> None:
         if self._call in self._losses:
             self._losses.remove(self._call)
-        super().abandon()
 
 
 @asynccontextmanager

@@ -165,7 +165,7 @@ class BlockingSession(Adapter[Session]):
         """`with session.cancel_on_loss():` ends this thread's waits in client calls when the session is lost.
 
         The call is cancelled, and raises SessionLost. Clean-up calls such as `release` still run. Code that makes no
-        call is not interrupted: call `check()` in a long computation.
+        call is not interrupted, so the block raises at its end: call `check()` in a long computation.
         """
         return cancelling_on_loss(self.portal, self.inner)
 

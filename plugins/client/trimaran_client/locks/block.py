@@ -45,6 +45,7 @@ class ClaimBlock(AbstractAsyncContextManager[T], Generic[T]):
 
     def borrow_lease(self, loop: object) -> BaseSession | None:
         """Open a session on a spare lease of that event loop, if there is one."""
+        self._loop = loop
         while lease := spare_lease(self.client.backend, self._ttl_s, loop):
             (session := self.client.session(ttl_s=self._ttl_s))._open_on(lease)
             self._spare, self.session = lease, session  # first, so that no interruption can lose the lease

@@ -22,8 +22,11 @@ import anyio
 import anyio.lowlevel
 
 from trimaran.api.errors import ApiError
+from trimaran_client import lease_expiry
 from trimaran_client.backend import Backend
+from trimaran_client.closed import ClientClosed
 from trimaran_client.detached import clean_up
+from trimaran_client.holders import Outlasted
 from trimaran_client.leasing import LeaseLost
 from trimaran_client.lifetime import NotOpen
 from trimaran_client.locks.loss import Loss
@@ -53,6 +56,11 @@ class Claim(Named):
         self._loss = Loss(lost_error, self._expired)
         self._session_loss = session._loss  # a restart replaces it
         self._watching: anyio.CancelScope | None = None
+        self._holders = session._holders
+        #: Whether the first attempt to delete its key has found it gone. A later one may find the first one's deletion.
+        self._was_gone = False
+        #: If its client has closed without releasing it: when its lease ends, by `lease_expiry.now`.
+        self._kept_until: float | None = None
         if create_revision:
             self._created(create_revision)
 
@@ -96,7 +104,7 @@ class Claim(Named):
     async def wait_lost(self) -> None:
         """Wait until it is lost."""
         self._check_not_left()
-        await self._loss.wait()
+        await self._loss.wait(self._holders.until_closing)
 
     def check(self) -> None:
         """Raise LockLost, or for a job JobLost, if it is lost. Call this now and then in long work, to stop early."""
@@ -117,32 +125,40 @@ class Claim(Named):
         return text and f"{self._what} is lost: its {text.removesuffix(RESTART_HINT)}"
 
     def session_lost(self, text: str) -> None:
-        self._loss.report(f"{self._what} is lost: its {text.removesuffix(RESTART_HINT)}")
+        self.lose(f"its {text.removesuffix(RESTART_HINT)}")
 
     def lose(self, text: str) -> None:
+        self._holders.discard(self)
         self._loss.report(f"{self._what} is lost: {text}")
 
+    @property
+    def _is_loss_known(self) -> bool:
+        return self._loss.was_seen or self._session_loss.was_seen
+
     def _warn_if_lost(self, error: BaseException | None = None) -> None:
-        """Log a loss of which the program would not learn otherwise. `error` ends the claim's block."""
-        is_raised = isinstance(error, LeaseLost) or (error is not None and self._session_loss.is_cancelling)
-        is_known = is_raised or self._loss.was_seen or self._session_loss.was_seen
-        if not (is_known or self.is_leaving) and self.lost:
+        """Log a loss that is not raised: at a release, or while `error` ends the claim's block."""
+        is_raised = isinstance(error, LeaseLost | Outlasted) or (error is not None and self._session_loss.is_cancelling)
+        if not (is_raised or self._is_loss_known or self.is_leaving) and self.lost:
             LOG.warning("%s. It was still in use, so another holder may have overlapped", self._loss.text)
 
-    def _warn_of_closing(self) -> None:
-        if not (self.is_leaving or self.session.orphaned or self._loss.was_seen):
-            self._loss.was_seen = True
-            LOG.warning("closing the client releases %s while a thread is still in its block", self._what)
+    def _loss_error(self, text: str) -> ApiError:
+        return self._loss.kind(f"{text}. Its block was still running, so another holder may have overlapped")
 
     async def wait_first(self, prefix: bytes, *, by: SortBy = "create_revision", ends_at: float = inf) -> None:
         """Wait until no earlier key exists under `prefix`. Raises the claim's error as soon as it is lost."""
         client, revision = self.session.client, self.create_revision
         await self.wait_turn(partial(until_first, client, prefix, revision, by=by, ends_at=ends_at))
 
+    def _begin_use(self) -> None:
+        """Have a closing client wait until the caller has released it. Raises ClientClosed if that is too late."""
+        self._holders.add(self)
+
     async def _wait_or_leave(self, prefix: bytes, ends_at: float, by: SortBy = "create_revision") -> None:
+        """Wait for its turn, and begin its use."""
         try:
             if self._state is not State.HELD:
                 await self.wait_first(prefix, by=by, ends_at=ends_at)
+            self._begin_use()
         except BaseException as error:
             await self.abandon(error)
             raise
@@ -181,13 +197,18 @@ class Claim(Named):
         self._move_to(State.RELEASING)
         self._forget()
 
+        may_be_deleted = not is_first or self.session.leftovers.is_watching(self.key)  # by this client
+
         async def delete() -> TxnResult:
+            nonlocal may_be_deleted
             # A restored store may have the session's key from an earlier claim, or another consumer's with this revision.
             kv = await client.get(self.key) if is_first and self._generation != self._backend.generation else None
             is_own = (
                 Key(kv.key).create_revision == kv.create_revision if kv and kv.lease == self._lease_id else self.held
             )
+            is_repeated, may_be_deleted = may_be_deleted, True
             result = await client.txn(compare=[is_own], success=[*ops, *last_ops, Delete(self.key)])
+            self._was_gone |= not (result or is_repeated)
             self._move_to(State.RELEASED)
             return result
 
@@ -203,7 +224,9 @@ class Claim(Named):
         if self._loss.happened or self._generation != self._backend.generation or not self.session._can_pass_lease_on:
             return False
         self._move_to(State.RELEASING)
-        await backend.txn(Txn((self.held,), (Delete(self.key),)))
+        self._was_gone = not await backend.txn(Txn((self.held,), (Delete(self.key),)))
+        if self._was_gone:
+            self.session._retire_lease()  # it may have been revoked
         self._end()
         return True
 
@@ -212,14 +235,60 @@ class Claim(Named):
         self._forget()
 
     def _forget(self) -> None:
+        self._holders.end(self)
         if self.session._claims.get(self.key) is self:  # the key may belong to a later claim
             self.session.forget(self.key)
 
     async def end_block(self, error: BaseException | None) -> None:
-        """The block that holds the claim ends with `error`. An orphaned session keeps the key for its successor."""
-        if not self.left and not self.session.orphaned:
-            self._warn_if_lost(error)
-            await self._leave(error=error)
+        """The block that holds the claim ends with `error`. Without one, raises a loss that the program has not seen.
+
+        An orphaned session keeps the key for its successor.
+        """
+        if self._kept_until is not None:
+            if not isinstance(error, Outlasted):
+                self._end_after_close(error)
+        elif not self.left and not self.session.orphaned:
+            await self._leave_block(error)
+        if self._was_gone and error is None and not self._is_loss_known:
+            raise self._loss_error(f"{self._what} is lost: its key was deleted")
+
+    async def _leave_block(self, error: BaseException | None) -> None:
+        # Before the release, because a failure of that counts as a loss too.
+        text = None if error or self.is_leaving or self._is_loss_known else self._loss.text
+        if text is not None:
+            lost = self._loss_error(text)
+            await self._leave(error=lost)
+            raise lost
+        self._warn_if_lost(error)
+        await self._leave(error=error)
+
+    # -- while its client closes (../holders.py), and afterwards
+
+    async def _release_for_closer(self) -> None:
+        self._loss.was_seen = True
+        await self.abandon(ClientClosed())
+
+    def _keep(self) -> None:
+        self._holders.discard(self)
+        self._kept_until = self.session.ends_at
+        if self.is_leaving:  # its thread has just ended the block
+            self._holders.end(self)
+        else:
+            LOG.warning("%s is still in use, so closing the client does not release it", self._what)
+
+    async def _stop_renewing(self) -> None:
+        session = self.session
+        if session._lifetime.is_open and not session.orphaned:
+            if session._lease._is_own:
+                self._holders.kept_leases.add(self._lease_id)
+            await session.orphan()
+
+    def _end_after_close(self, error: BaseException | None) -> None:
+        """Its block ends without a client. Any thread may call this."""
+        self._holders.end(self)
+        is_lost = not self.session.orphaned if self._kept_until is None else lease_expiry.now() >= self._kept_until
+        if is_lost and error is None and not self._is_loss_known:
+            raise self._loss_error(f"{self._what} is lost: its client was closed")
 
     async def _watch(self, starts_at: float) -> None:
         with anyio.CancelScope() as self._watching:
@@ -304,7 +373,7 @@ class Holder(ABC):
         ...     _ = store.put("progress", b"1")
 
         An async task is cancelled at its next `await`. A thread is interrupted only in a call to the store,
-        so call `check` in a long computation. A request that was already sent may still take effect: to
+        or else at the block's end, so call `check` in a long computation. A request that was already sent may still take effect: to
         prevent that, use `held`.
         """
         return self._held().cancel_on_loss()

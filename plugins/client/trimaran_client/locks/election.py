@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections import deque
 from dataclasses import dataclass, replace
 from datetime import timedelta
+from math import inf
 from types import TracebackType
 
 from trimaran.api.errors import Compacted, ElectionNoLeader, ElectionNotLeader, FutureRev
@@ -228,6 +229,7 @@ class Campaign:
                 await leadership.proclaim(value)
             if entered.claim._state is State.WAITING:
                 await entered.claim.wait_first(self._election.prefix, ends_at=ends_at)
+            entered.claim._begin_use()
         except BaseException as error:
             await entered.claim.abandon(error)
             raise
@@ -247,6 +249,7 @@ class Campaign:
             if entered is not None:
                 await entered.claim.abandon(error)
             raise error
+        await entered.claim._wait_or_leave(prefix, ends_at=inf)  # it is first already
         return Leadership(entered.claim)
 
 

@@ -45,6 +45,10 @@ class Leftovers:
     def may_exist(self) -> bool:
         return self._has_doubts or bool(self._busy)
 
+    def is_watching(self, key: bytes) -> bool:
+        """Whether it deletes the key as soon as no claim holds that."""
+        return key in self._watched
+
     def notify(self) -> None:
         self._changed.send()
 

@@ -82,7 +82,10 @@ class LockBlock(ClaimBlock[Mutex]):
         request = self._record(session)
         request.apply(await backend.txn(request.transaction()))
         self._mutex._claim = request.claim
-        return self._mutex if request.claim._state is State.HELD else None
+        if request.claim._state is not State.HELD:
+            return None
+        session._holders.add_for_this_thread(request.claim, self._loop)
+        return self._mutex
 
     async def __aenter__(self) -> Mutex:
         what = f"lock {self._name.decode(errors='backslashreplace')} was not acquired"
@@ -113,10 +116,11 @@ class LockBlock(ClaimBlock[Mutex]):
             raise
 
     async def exit_directly(self, backend: Backend) -> bool:
-        if (claim := self._mutex._claim) and claim._state is State.HELD and await claim._leave_directly(backend):
-            self._mutex._claim = None
-            return True
-        return False
+        claim = self._mutex._claim
+        if not (claim and claim._state is State.HELD and await claim._leave_directly(backend)) or claim._was_gone:
+            return False
+        self._mutex._claim = None
+        return True
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None

@@ -12,7 +12,7 @@ for `happened` and `check`, which change only `was_seen`.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, nullcontext, suppress
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 
 import anyio
 import anyio.lowlevel
@@ -30,7 +30,7 @@ class Loss:
     """
 
     def __init__(self, kind: type[ApiError], unreported: Callable[[], str | None] = lambda: None) -> None:
-        self._kind = kind
+        self.kind = kind
         self._unreported = unreported
         self._text: str | None = None
         self._reported = Notifier()
@@ -63,15 +63,19 @@ class Loss:
             for cancel in self._blocks.values():
                 cancel()
 
-    async def wait(self) -> None:
+    async def wait(self, interruptible: Callable[[], AbstractContextManager[None]]) -> None:
         self.notice()
-        await (anyio.lowlevel.checkpoint() if self._text else self._reported.wait())
+        if self._text:
+            await anyio.lowlevel.checkpoint()
+        else:
+            with interruptible():
+                await self._reported.wait()
         self.was_seen = True
 
     def check(self) -> None:
         if text := self.text:
             self.was_seen = True
-            raise self._kind(text)
+            raise self.kind(text)
 
     @contextmanager
     def cancelling(self) -> Iterator[anyio.CancelScope]:

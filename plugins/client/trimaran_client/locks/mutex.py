@@ -15,6 +15,7 @@ Source: etcd client/v3/concurrency/mutex.go.
 from __future__ import annotations
 
 from datetime import timedelta
+from math import inf
 from types import TracebackType
 
 from trimaran.api.errors import ApiError
@@ -33,7 +34,10 @@ from trimaran_client.system import SYSTEM
 
 
 class LockLost(ApiError):
-    """The lock was lost without `release`: its key was deleted, or its session was lost."""
+    """The lock was lost without `release`: its key was deleted, or its session was lost.
+
+    The end of a lock's block raises it too, unless the program has seen the loss.
+    """
 
 
 def encode_label(label: str | None) -> bytes:
@@ -68,14 +72,13 @@ class Mutex(Named, Holder):
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        if self._claim is None or self.session.orphaned:
-            return  # released in the block, or kept for the next user of the lease
-        if error is None:
-            await self.release()
-        else:
-            claim, self._claim = self._claim, None
-            claim._warn_if_lost(error)
-            await claim.abandon(error)
+        if (claim := self._claim) is None:
+            return  # released in the block
+        try:
+            await claim.end_block(error)
+        finally:
+            if claim.is_leaving:  # otherwise it is kept for the next user of the lease
+                self._forget(claim)
 
     async def acquire(self, *, timeout_s: float | timedelta | None = None) -> None:
         """Wait until the lock is held, for code that cannot use a `with` block.
@@ -118,6 +121,7 @@ class Mutex(Named, Holder):
         entered = await enter(self.session, self._prefix, self._label, LockLost, self._what, only_first=True)
         if entered is None:
             return False
+        await entered.claim._wait_or_leave(self._prefix, ends_at=inf)  # it is first already
         self._claim = entered.claim
         undo_if_missed(self.release)
         return True

@@ -73,6 +73,7 @@ class Permit(Named):
                     raise TimeoutError(
                         f"{self._what} was not acquired within {self._timeout_s:g} s: all {self._limit} permits are held"
                     ) from None
+                claim._begin_use()
                 self._held = stack.pop_all()
         return claim
 

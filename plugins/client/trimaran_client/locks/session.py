@@ -26,6 +26,8 @@ import anyio
 
 from trimaran.api.errors import ApiError, LeaseNotFound
 from trimaran_client.base_client import BaseClient
+from trimaran_client.detached import workers_of
+from trimaran_client.holders import Holding
 from trimaran_client.kinds import check_async
 from trimaran_client.leasing import HeldLease, LeaseLost
 from trimaran_client.lifetime import Lifetime
@@ -50,7 +52,7 @@ class SessionLost(LeaseLost):
     """
 
 
-class Dependent(Protocol):
+class Dependent(Holding, Protocol):
     """The part of a Claim that its session needs."""
 
     key: bytes
@@ -67,6 +69,7 @@ class BaseSession(Named):
         self.orphaned = False
         self._lease = HeldLease(client.backend, ttl_s, lease_id, revoke=True, existing=lease_id != 0)
         self._loss = Loss(SessionLost, self.expired)
+        self._holders = workers_of(client.backend).holders
         self._tasks = Tasks()
         self._lifetime = Lifetime("session", "client.session(ttl_s=...)")
         self._claims: dict[bytes, Dependent | None] = {}
@@ -123,13 +126,20 @@ class BaseSession(Named):
     @property
     def lost(self) -> bool:
         """Whether the lease is gone, was not renewed within its TTL, or was orphaned."""
+        if is_lost := self._is_lost:
+            self._loss.was_seen = True
+        return is_lost
+
+    @property
+    def _is_lost(self) -> bool:
+        """Like `lost`, for the recipes: the program has not seen it."""
         return self._loss.happened or (not self._lifetime.is_closed and self._lease.lost)
 
     async def wait_lost(self) -> None:
         """Wait until the session is lost."""
         if not self._loss.happened:
             self._lifetime.check()
-        await self._loss.wait()
+        await self._loss.wait(self._holders.until_closing)
 
     def check(self) -> None:
         """Raise SessionLost if the session is lost."""
@@ -154,6 +164,8 @@ class BaseSession(Named):
         """
         self._lifetime.check()
         self.orphaned = True
+        for claim in filter(None, self._claims.copy().values()):
+            self._holders.discard(claim)
         self.leftovers.end()
         self._loss.report(f"session is orphaned: lease {self.lease_id:x} is no longer renewed here")
         self._tasks.start_soon(self._notice_orphan_expiry)
@@ -257,7 +269,7 @@ class BaseSession(Named):
         self._lifetime.check()
         self._claims[claim.key] = claim
         (self._tasks.start_soon if (unstarted := self._unstarted) is None else unstarted.append)(watch)
-        if self.lost and not self.orphaned:
+        if self._is_lost and not self.orphaned:
             claim.session_lost(self._gone)
 
     def forget(self, key: bytes) -> None:

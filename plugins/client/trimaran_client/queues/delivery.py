@@ -234,7 +234,7 @@ class Delivery(ClaimBlock[Job]):
         await anyio.lowlevel.checkpoint_if_cancelled()
         if earlier.error:
             raise earlier.error
-        while (job := self._job) or (free and not session.lost and left_s() > GRACE_S):
+        while (job := self._job) or (free and not session._is_lost and left_s() > GRACE_S):
             if job is None:
                 await self._claim(session, self.client.backend, free[0])
             elif job._state is State.HELD:

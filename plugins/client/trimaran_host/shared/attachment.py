@@ -22,6 +22,7 @@ from trimaran.disk.datadir import is_open_here
 from trimaran.failures import StartupError
 from trimaran.hooks.storage import StorageError
 from trimaran_client.file_locks import is_locked
+from trimaran_client.holders import Holders
 from trimaran_client.log_relay import LOG
 from trimaran_client.remote.endpoint import ServerEndpoint, parse_endpoint
 from trimaran_client.remote.failures import DialFailed
@@ -174,6 +175,14 @@ class Attachment(Participant):
             except (OSError, StartupError) as error:
                 LOG.error("the pending change to %s cannot take effect: %s", self.run.data_dir, error)
                 await anyio.sleep(self._backoff.next_wait())
+
+    def keep_locks(self, holders: Holders) -> None:
+        """Have the host end the locks that outlast the close once their blocks or this process have ended, but no sooner."""
+        for lease_id in holders.kept_leases:
+            self.file.add(lease_id)
+        if holders.has_kept:
+            kept, self.file = self.file, ClientFile()
+            holders.after_kept(kept.close)
 
     async def leave(self, timeout_s: float | None = None) -> None:
         self._visits.close()

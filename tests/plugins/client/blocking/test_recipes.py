@@ -335,11 +335,10 @@ def test_cancel_on_loss_prevents_the_commit_of_a_transaction_that_outlasts_its_l
         assert client.get(key("late")) is None
 
 
-def test_cancel_on_loss_does_not_interrupt_a_block_without_calls(threads_end: BlockingEnd) -> None:
+def test_cancel_on_loss_raises_at_the_end_of_a_block_without_calls(threads_end: BlockingEnd) -> None:
     client = threads_end.client
     with client.session() as session:
-        with session.cancel_on_loss():
-            client.lease_revoke(session.lease_id)
+        with pytest.raises(SessionLost), session.cancel_on_loss():
             session.orphan()
         session.wait_lost()
         assert session.lost

@@ -9,10 +9,20 @@ import anyio
 import pytest
 
 from tests.plugins.client.ends import SOON_S, End
+from trimaran import recipes
 from trimaran_client import Client, Get, KeyLike, KeyValue, RangePage
 
 #: The shortest TTL that etcd grants.
 SHORTEST_TTL_S = 2
+#: The blocks of each kind of holder, for a client or a session of any kind. Only a session has the last.
+HOLDS = {
+    "lock": lambda owner: owner.lock("orders"),
+    "semaphore": lambda owner: owner.semaphore("orders", 1),
+    "election": lambda owner: owner.election("orders").campaign(b"me"),
+    "write lock": lambda owner: (recipes.RWMutex if isinstance(owner, recipes.Session) else recipes.BlockingRWMutex)(
+        owner, "orders"
+    ).write(),
+}
 
 
 @asynccontextmanager

@@ -107,7 +107,7 @@ def test_pool_thread_may_enter_for_two_requests_that_other_threads_exit(node):
 
 def test_holder_that_has_lost_the_lock_does_not_release_the_next(node):
     lock = node.lock("lock")
-    with lock as held:
+    with pytest.raises(trimaran.recipes.LockLost), lock as held:  # noqa: PT012
         node.lease_revoke(held.session.lease_id)
         following = in_thread(lock.__enter__).result(SOON_S)
     assert lock.holder().fencing_token == following.fencing_token

@@ -308,6 +308,7 @@ async def test_waiter_whose_key_is_deleted_with_the_holders_does_not_acquire(end
             tasks.start_soon(wait)
             await client.get(prefix)
             await client.txn(success=[Delete(lock.key), Delete(entered.claim.key)])
+        await lock.wait_lost()
 
 
 async def test_lock_cannot_be_acquired_with_a_revoked_lease(end: End) -> None:

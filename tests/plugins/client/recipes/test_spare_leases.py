@@ -161,7 +161,7 @@ async def test_lease_is_revoked_if_a_late_request_could_use_it(end):
 @both
 async def test_retired_lease_is_revoked_unless_it_is_in_use(end, use):
     async with client_of(end) as client:
-        retire = client.backend.detached_calls.workers.drain  # as closing does
+        retire = client.backend.detached_calls.workers.stop_all  # as closing does
         idle = await lease_of(use, client)
         await retire()
         busy = await lease_of(use, client)

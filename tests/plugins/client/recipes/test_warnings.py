@@ -1,28 +1,17 @@
 """Failures of locks and periodic jobs that raise no error are logged."""
 
-import threading
-from contextlib import suppress
-
 import anyio
 import pytest
 
 import trimaran
 from tests.plugins.client.ends import SOON_S
 from tests.plugins.client.host.shared.hosts import until
-from tests.plugins.client.recipes.several import client_of
+from tests.plugins.client.recipes.several import HOLDS, client_of
 from trimaran import recipes
 from trimaran_client import workers
-from trimaran_client.blocking.waiting import LOSSES
 from trimaran_client.system import SYSTEM
 
 pytestmark = pytest.mark.anyio
-
-HOLDS = {
-    "lock": lambda owner: owner.lock("orders"),
-    "semaphore": lambda owner: owner.semaphore("orders", 1),
-    "election": lambda owner: owner.election("orders").campaign(b"me"),
-    "write lock": lambda owner: recipes.RWMutex(owner, "orders").write(),
-}
 
 
 @pytest.fixture
@@ -36,24 +25,25 @@ def outlast_ttl(monkeypatch):
     return lambda: monkeypatch.setattr(SYSTEM, "boot_time", lambda: now() + 100)
 
 
-@pytest.mark.parametrize("kind", HOLDS)
-async def test_unnoticed_loss_is_logged_at_the_exit(end, kind, logged, outlast_ttl):
-    async with client_of(end) as client, client.session() as session:
-        async with HOLDS[kind](session):
-            pass
-        async with HOLDS[kind](session):
-            outlast_ttl()
-    [text] = logged()
-    assert text.startswith(f"{kind} orders is lost")
-
-
-@pytest.mark.parametrize("notice", [lambda lock: lock.lost, recipes.Mutex.check, lambda lock: lock.session.check()])
-async def test_noticed_loss_is_not_logged(end, notice, logged, outlast_ttl):
+async def test_loss_is_logged_at_a_release(end, logged, outlast_ttl):
     async with client_of(end) as client, client.lock("orders") as lock:
         outlast_ttl()
-        with suppress(recipes.LockLost, recipes.SessionLost):
-            assert notice(lock)
-    assert logged() == []
+        await lock.release()
+    [text] = logged()
+    assert text.startswith("lock orders is lost")
+
+
+async def test_loss_is_logged_if_another_error_ends_the_block(end, logged, outlast_ttl):
+    async def work():
+        async with client.lock("orders"):
+            outlast_ttl()
+            raise KeyError
+
+    async with client_of(end) as client:
+        with pytest.raises(KeyError):
+            await work()
+    [text] = logged()
+    assert text.startswith("lock orders is lost")
 
 
 async def test_loss_that_cancels_the_block_is_not_logged(end, logged):
@@ -68,31 +58,12 @@ async def test_loss_that_cancels_the_block_is_not_logged(end, logged):
     assert logged() == []
 
 
-@pytest.mark.parametrize("makes_call", [False, True])
-def test_loss_is_logged_if_it_cannot_interrupt_the_thread(makes_call, logged):
-    with trimaran.open_node_blocking(storage="memory") as node, node.lock("orders") as lock, lock.cancel_on_loss():
-        threading.Thread(target=node.delete, args=[lock.key]).start()
-        until(lambda: LOSSES.outcomes[-1].is_done)
-        if makes_call:
-            with pytest.raises(recipes.LockLost):
-                node.get("key")
-    assert ["lock orders is lost" in text for text in logged()] == ([] if makes_call else [True])
-
-
 async def test_expired_job_mentions_the_event_loop_and_no_restart(end, outlast_ttl):
     async with client_of(end) as client:
         await client.work_queue("jobs").enqueue(b"")
         with pytest.raises(recipes.JobLost, match=r"blocked event loop\)$"):
             async with client.work_queue("jobs").take():
                 outlast_ttl()
-
-
-@pytest.mark.parametrize("kind", ["lock", "semaphore", "election"])
-def test_closing_names_what_another_thread_holds(kind, logged):
-    with trimaran.open_node_blocking(storage="memory") as node, node.session() as session, HOLDS[kind](session):
-        (closing := threading.Thread(target=node.close)).start()
-        closing.join()
-    assert logged() == [f"closing the client releases {kind} orders while a thread is still in its block"]
 
 
 @pytest.mark.parametrize("kind", HOLDS)
