@@ -1,4 +1,4 @@
-"""Closes Django's database connections in the threads in which the client runs a program's code.
+"""Django's database connections: closes those of the client's threads, and finds a thread's open transaction.
 
 Django closes a thread's connections only around a request. In any other thread, one would stay open after the thread has
 ended, or stay broken after the database has restarted. Source: django/db/__init__.py (behaviour).
@@ -21,3 +21,12 @@ def close_django_connections() -> None:
         db = sys.modules["django.db"]
         db.reset_queries()  # with DEBUG, each connection keeps them
         db.connections.close_all()
+
+
+def check_no_django_transaction(what: str) -> None:
+    """Raise RuntimeError inside this thread's `transaction.atomic`, unless a TestCase has opened that around a test."""
+    if not uses_django():
+        return
+    for connection in sys.modules["django.db"].connections.all():
+        if connection.in_atomic_block and not all(block._from_testcase for block in connection.atomic_blocks):
+            raise RuntimeError(f"{what} inside transaction.atomic, because a rollback would lose the job")

@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from datetime import timedelta
 from functools import partial
 from math import inf
 from types import TracebackType
-from typing import Final
 
 import anyio.lowlevel
 
@@ -25,17 +23,7 @@ from trimaran_client.outage import until_known
 from trimaran_client.requests import checked_lease
 from trimaran_client.system import SYSTEM
 from trimaran_client.timeouts import GRACE_S, one_call
-from trimaran_client.values import KeyValue, LeaseGrant
-
-#: The low 16 bits of the ID of a lease that may pass from one lock or job to the next (locks/spare_leases.py).
-REUSABLE_TAG: Final = 0x5BA2
-
-
-def is_claim_on_reusable_lease(kv: KeyValue) -> bool:
-    """Once such a key is deleted, its owner is gone, even if its lease still exists."""
-    if kv.lease & 0xFFFF != REUSABLE_TAG:
-        return False
-    return kv.key.endswith(b"/%x" % kv.lease) or bool(re.search(rb"/claims/\d{20}-[0-9a-f]{8}\Z", kv.key))
+from trimaran_client.values import LeaseGrant
 
 
 class LeaseLost(LeaseNotFound):
@@ -155,7 +143,7 @@ class HeldLease(Named):
         if self._existing:
             return await self._start_renewing(TimedGrant(lease_id, await self._backend.lease_renew(lease_id), sent_at))
         # With an ID that the client knows, it can revoke the lease even if the response is lost.
-        lease_id, granted = lease_id or self._new_id(), None
+        lease_id, granted = lease_id or SYSTEM.random.randrange(1, 1 << 63), None
         try:
             granted = await self._backend.lease_grant(ttl_s, lease_id)
             return await self._start_renewing(TimedGrant(granted.id, granted.ttl_s, sent_at, self._is_own))
@@ -167,9 +155,6 @@ class HeldLease(Named):
                 with cleaning_up(), suppress(ApiError):  # then it expires
                     await revoke()
             raise
-
-    def _new_id(self) -> int:
-        return SYSTEM.random.randrange(1, 1 << 63)
 
     async def _start_renewing(self, grant: TimedGrant) -> tuple[LeaseGrant, LeaseHold]:
         if (now := lease_expiry.now()) - grant.sent_at <= grant.ttl_s / 2:

@@ -8,7 +8,7 @@ from __future__ import annotations
 import atexit
 import os
 import sys
-import unittest
+import unittest.signals
 from collections.abc import Callable, Hashable, Iterator
 from contextlib import contextmanager, suppress
 from functools import wraps
@@ -22,6 +22,7 @@ from django.core.exceptions import ImproperlyConfigured
 from django.core.signals import request_started
 
 import trimaran
+from trimaran.platforms import register_at_fork
 from trimaran_client.blocking.client import OpenClient
 from trimaran_client.forking import Process
 from trimaran_client.log_relay import LOG
@@ -29,6 +30,10 @@ from trimaran_django.spare import SpareStore, open_test_store
 
 #: The settings that a test's store inherits. They decide which requests succeed, and write nothing.
 _FOR_TESTS: Final = ("admission", "max_request_bytes", "max_txn_ops")
+_NOT_ISOLATED: Final = (
+    "a test would use the real store: run the tests with `manage.py test`; or with Django's runner, and "
+    'TEST_RUNNER = "trimaran_django.testing.Runner"; or with `pytest -p trimaran_django.fixtures`'
+)
 
 
 class Declaration(NamedTuple):
@@ -52,6 +57,8 @@ class Project:
         self._is_in_test = False
 
     def client(self) -> OpenClient:
+        if not self.is_isolated and _is_runner_active():  # the store may have been opened before the tests began
+            raise ImproperlyConfigured(_NOT_ISOLATED)
         if (client := self.opened.get(None)) is None:
             client = self.opened.setdefault(None, own := self._open())
             if client is not own:
@@ -83,6 +90,11 @@ class Project:
 
             vars(call_isolated)["trimaran_isolates"] = True
             unittest.TestCase.__call__ = call_isolated  # type: ignore[method-assign]
+
+    def forget_parents_store(self) -> None:
+        """In a forked worker of a parallel run. A process that a test itself forks gets ForkedClient instead."""
+        if self.is_isolated and not self._is_in_test:
+            self.opened.clear()
 
     def end_tests(self) -> None:
         self.close()
@@ -122,19 +134,18 @@ class Project:
 
     def _open(self) -> OpenClient:
         given = _given()
-        if self.is_isolated or (_is_test_run() and not apps.ready):  # pytest-django loads the apps first
+        # pytest-django loads the apps before any plugin can isolate the store.
+        if self.is_isolated or (not apps.ready and _is_called_by("_pytest.main", "_pytest.config")):
             return self._spare.take(for_tests := _for_tests(given)) or open_test_store(for_tests)
-        if _is_test_run():
-            raise ImproperlyConfigured(
-                'a test would use the real store: set TEST_RUNNER = "trimaran_django.testing.Runner", or give pytest '
-                "the option -p trimaran_django.fixtures"
-            )
+        if _is_pytest() or _is_called_by("unittest.case", "unittest.loader"):
+            raise ImproperlyConfigured(_NOT_ISOLATED)
         if not any(map(given.get, ("location", "data_dir", "config_file"))):
             raise ImproperlyConfigured('settings.TRIMARAN names no store: it needs the key "location", in lower case')
         return trimaran.open_store_blocking(**given)
 
 
 PROJECT: Final = Project()
+register_at_fork(after_in_child=PROJECT.forget_parents_store)
 
 
 def start() -> None:
@@ -146,7 +157,7 @@ def start() -> None:
     It does nothing in tests, or if this process has started them already. Raises the errors of
     `trimaran.open_store_blocking`.
     """
-    if not (PROJECT.is_isolated or _is_test_run() or PROJECT.started_in is Process.current):
+    if not (PROJECT.is_isolated or _is_pytest() or PROJECT.started_in is Process.current):
         if PROJECT.client().portal.is_closing:
             PROJECT.close()
             PROJECT.client()
@@ -176,14 +187,27 @@ def _warn_if_forked(**_: object) -> None:
         )
 
 
-def _is_test_run() -> bool:
-    """Recognizes the usual commands, as a safeguard for a project that has not set up its tests."""
-    is_pytest = "pytest" in sys.modules and bool({"PYTEST_VERSION", "PYTEST_CURRENT_TEST"} & os.environ.keys())
-    return is_pytest or _is_test_command()
+def _is_pytest() -> bool:
+    """A guess, since a test's subprocess inherits the variables. So it must never choose a store."""
+    return "pytest" in sys.modules and bool({"PYTEST_VERSION", "PYTEST_CURRENT_TEST"} & os.environ.keys())
+
+
+def _is_runner_active() -> bool:
+    """Whether Django has set up its test environment, or a unittest runner has registered its result."""
+    state = getattr(sys.modules.get("django.test.utils"), "_TestState", None)
+    return hasattr(state, "saved_data") or bool(getattr(unittest.signals, "_results", None))
+
+
+def _is_called_by(*modules: str) -> bool:
+    return any(frame.f_globals.get("__name__") in modules for frame, _ in walk_stack(sys._getframe()))
 
 
 def _is_test_command() -> bool:
-    return sys.argv[1:2] == ["test"] and Path(sys.argv[0]).stem in ("manage", "django-admin", "__main__")
+    """Whether this is Django's own command `test`, and not that of another script or package."""
+    if sys.argv[1:2] != ["test"]:
+        return False
+    script = Path(sys.argv[0])
+    return script.stem in ("manage", "django-admin") or script.parts[-2:] == ("django", "__main__.py")
 
 
 def _given() -> dict[str, Any]:

@@ -1,38 +1,14 @@
 """Common first mistakes get an error or a warning that says what to do."""
 
 import re
-import ssl
 
 import pytest
 from click.testing import CliRunner
 
 import trimaran
 from tests.plugins.commands.composed import shell
-from tests.servers import free_port
 from trimaran import errors
 from trimaran_cli import main
-
-
-@pytest.mark.parametrize(
-    ("scheme", "options", "is_warned"),
-    [
-        ("", {"ca_file": "ca.pem"}, True),
-        ("", {"verify": False}, True),
-        ("", {"tls": ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)}, True),
-        ("http://", {"ca_file": "ca.pem"}, False),
-        ("", {}, False),
-    ],
-)
-def test_tls_options_without_a_scheme(caplog, scheme, options, is_warned):
-    with trimaran.open_node_blocking(storage="memory", listen_client_urls="http://127.0.0.1:0") as node:
-        live, dead = node.client_urls[0].removeprefix("http://"), f"127.0.0.1:{free_port()}"
-        with trimaran.connect_blocking(scheme + live, **options) as client:
-            client.put("k", b"still plain HTTP")
-            client.set_endpoints(scheme + dead)
-            with pytest.raises(errors.ApiError) as failed:
-                client.using(timeout_s=1).get("k")
-    advised = re.findall(r"has no scheme.* write https://(\S+)", caplog.text)
-    assert (advised, f"write https://{dead}" in str(failed.value)) == ([live, dead] if is_warned else [], is_warned)
 
 
 @pytest.mark.long

@@ -172,6 +172,7 @@ def project(tmp_path, monkeypatch):
     monkeypatch.setenv("DJANGO_SETTINGS_MODULE", "settings")
     for name, text in {"settings": SETTINGS, "jobs": JOBS, "test_jobs": TESTS, "manage": MANAGE}.items():
         (tmp_path / f"{name}.py").write_text(text)
+    (tmp_path / "plain.py").write_text("from trimaran_django import store\nstore.put('from the import', b'')")
     (tmp_path / "reporting.py").write_text(REPORTING)
     (tmp_path / "imported_late.py").write_text("from jobs import app\n(queue := app.work_queue('late')).consume(id)")
     return tmp_path
@@ -192,12 +193,78 @@ def project(tmp_path, monkeypatch):
             "Ran 4 tests",
         ),
         ("cp manage.py other.py; python other.py test --testrunner reporting.Reporting", "Ran 4 tests"),
+        ("! python -m unittest plain", "would use the real store"),
+        (
+            "cp manage.py editor.py; ! python editor.py test --testrunner django.test.runner.DiscoverRunner",
+            "would use the real store",
+        ),
         ("cp manage.py other.py; METHOD=spawn python other.py test --parallel 2", "Ran 4 tests"),
     ],
 )
 def test_commands_and_tests_leave_the_configured_store_alone(project, command, expected):
     assert expected in shell(project, f"{command} 2>&1")
     assert not list(project.glob("real-*"))
+
+
+def test_tests_cannot_use_a_real_store_that_was_opened_before_them(project):
+    program = """
+        import django, io, trimaran_django, unittest
+        django.setup()
+        from trimaran_django import store
+        store.put("before", b"")
+        class Tests(unittest.TestCase):
+            def runTest(self):
+                store.put("from a test", b"")
+        [(_, error)] = unittest.TextTestRunner(io.StringIO()).run(Tests()).errors
+        print("would use the real store" in error)
+        trimaran_django.stop()
+    """
+    assert run(program, project) == ["True"]
+
+
+@pytest.mark.parametrize("command", ["python sync/__main__.py test", "python -m sync test"])
+def test_another_programs_command_called_test_gets_the_real_store(project, command):
+    (project / "sync").mkdir()
+    (project / "sync/__main__.py").write_text("from trimaran_django import store\nstore.put('synced', b'yes')")
+    assert "yes" in shell(project, f"PYTHONPATH=$PYTHONPATH:. {command}; trimaran --endpoints ./real-data get synced")
+
+
+def test_forked_test_worker_does_not_get_its_parents_store(project):
+    program = """
+        import django, os, warnings
+        warnings.simplefilter("ignore", DeprecationWarning)  # about forking with threads
+        django.setup()
+        from trimaran_django import store
+        from trimaran_django.testing import Runner
+        Runner().setup_test_environment()
+        store.put("parent", b"")
+        if not os.fork():
+            print(store.get("parent"), flush=True)
+            os._exit(0)
+        os.wait()
+    """
+    assert run(program, project) == ["None"]
+
+
+def test_job_is_not_finished_inside_a_transaction(project):
+    program = """
+        import django, trimaran_django, unittest
+        django.setup()
+        from django.db import transaction
+        from trimaran_django import store
+        raises = unittest.TestCase().assertRaisesRegex
+        (orders := store.work_queue("orders")).enqueue(b"tea")
+        with transaction.atomic(), raises(RuntimeError, "cannot be taken"), orders.take():
+            pass
+        with orders.take() as job:
+            with transaction.atomic(), raises(RuntimeError, "cannot be acknowledged"):
+                job.ack()
+            print(orders.count())
+            job.ack()
+        print(orders.count())
+        trimaran_django.stop()
+    """
+    assert run(program, project) == ["1", "0"]
 
 
 def test_mocks_do_not_break_the_store_or_tests_that_never_use_it(project):

@@ -214,6 +214,14 @@ def test_ended_leases_are_reported(member):
     assert count(member) == 1
 
 
+def test_locks_are_reported_and_left_alone(member):
+    lease = ok(member, "lease", "grant", "600").split()[1]
+    ok(member, "put", f"/app/report/{int(lease, 16):x}", "", "--lease", lease)
+    said = ok(member, "revert", "/app/", "--prefix", "--to-rev", "1", "--yes")
+    assert re.search(r"skip +/app/report/\w+  \(a lock or claim\)(?s:.*)1 key of locks or claims will be skipped", said)
+    assert count(member) == 1
+
+
 def test_compacted_history_names_the_oldest_point_and_the_backups(server):
     good = delete_many(server, 3)
     ok(server, "compaction", "3")

@@ -47,11 +47,11 @@ class BlockingRemoteClient(OpenClient):
         return self._remote.passed_over
 
     def set_endpoints(self, endpoints: str | Iterable[str]) -> None:
-        """Use these endpoints from now on."""
+        """Use these endpoints from now on. Raises RuntimeError for a shared store."""
         run_on_thread(self.portal, partial(self._remote.set_endpoints, endpoints))
 
     def sync(self) -> tuple[str, ...]:
-        """Use the cluster's current voting members as endpoints from now on."""
+        """Use the cluster's current voting members as endpoints from now on. Raises RuntimeError for a shared store."""
         return call_in(self.portal, self._remote.sync)
 
 

@@ -15,6 +15,7 @@ from trimaran_client.blocking.handles import BlockingConsumer, drain_before_clos
 from trimaran_client.blocking.holding import Entering
 from trimaran_client.blocking.sessions import ClaimAdapter
 from trimaran_client.client import Client
+from trimaran_client.django_connections import check_no_django_transaction
 from trimaran_client.durations import seconds
 from trimaran_client.in_progress import POLL_S, Doer
 from trimaran_client.kinds import check_blocking
@@ -23,7 +24,7 @@ from trimaran_client.queues.job import Job
 from trimaran_client.queues.priority_queue import PriorityQueue
 from trimaran_client.queues.queue import Queue
 from trimaran_client.queues.work_queue import JOB_TTL_S, WorkQueue
-from trimaran_client.requests import KeyLike
+from trimaran_client.requests import KeyLike, Op
 
 
 class BlockingQueue(Adapter[Queue]):
@@ -59,7 +60,11 @@ class BlockingJob(ClaimAdapter[Job]):
         attempt: 1 for the first delivery.
     """
 
-    ack = blocking(Job.ack)
+    @same_as(Job.ack)
+    def ack(self, *ops: Op) -> None:
+        check_no_django_transaction("a job cannot be acknowledged")
+        self.run(Job.ack, *ops)
+
     release = releasing(Job.release)
     wait_lost = blocking(Job.wait_lost)
     check = on_thread(Job.check)
@@ -106,6 +111,7 @@ class BlockingWorkQueue(Adapter[WorkQueue]):
         portal, queue = self.portal, self.inner
 
         def make() -> Delivery:
+            check_no_django_transaction("a job cannot be taken")  # the end of its block acknowledges it
             thread = threading.current_thread()
             doer = Doer(thread, portal.thread_id, thread.daemon)
             delivery = queue._take(seconds(timeout_s), doer)

@@ -27,7 +27,7 @@ from trimaran_client.backend import CALL_METADATA, Backend
 from trimaran_client.closed import running_loop
 from trimaran_client.detached import DetachedCalls
 from trimaran_client.forking import Process
-from trimaran_client.leasing import REUSABLE_TAG, HeldLease
+from trimaran_client.leasing import HeldLease
 from trimaran_client.log_relay import LOG
 from trimaran_client.namespace import NamespaceBackend
 from trimaran_client.tasks import Stage, Tasks, spawn
@@ -82,9 +82,6 @@ class ReusableLease(HeldLease):
 
     def retire(self) -> None:
         self._retires_at = -inf
-
-    def _new_id(self) -> int:
-        return super()._new_id() & ~0xFFFF | REUSABLE_TAG
 
 
 class LeaseKeeper:

@@ -9,6 +9,7 @@ Source: etcd client/v3/experimental/recipes/priority_queue.go, key.go.
 
 from __future__ import annotations
 
+import re
 from datetime import timedelta
 
 from trimaran_client.base_client import BaseClient
@@ -21,6 +22,8 @@ from trimaran_client.timeouts import one_call
 
 #: Go's priorities are uint16, and their keys have five digits.
 PRIORITY_MAX = 2**16 - 1
+#: What follows the name in a key from `enqueue`. The number has a mark if the value was put back.
+_ENQUEUED = re.compile(rb"\d{5}/\+?\d{16,}")
 
 
 class PriorityQueue(Named):
@@ -30,7 +33,7 @@ class PriorityQueue(Named):
         check_async(client)
         self._client = client
         self._prefix = encode_key(name) + b"/"
-        self._values = QueuedValues(client, self._prefix, "key")
+        self._values = QueuedValues(client, self._prefix, "key", _ENQUEUED)
 
     def _shown_name(self) -> bytes:
         return self._prefix[:-1]

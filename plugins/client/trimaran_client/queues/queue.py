@@ -14,8 +14,8 @@ from typing import Final
 from trimaran_client.base_client import BaseClient
 from trimaran_client.durations import seconds
 from trimaran_client.kinds import check_async
-from trimaran_client.log_relay import LOG
 from trimaran_client.named import Named
+from trimaran_client.queues.taking import QueueBlocked as QueueBlocked
 from trimaran_client.queues.taking import QueuedValues
 from trimaran_client.queues.taking import QueueEmpty as QueueEmpty
 from trimaran_client.requests import Key, KeyLike, Put, encode_key
@@ -23,7 +23,7 @@ from trimaran_client.system import SYSTEM
 from trimaran_client.timeouts import one_call
 
 #: What follows the name in a key from `enqueue`: nanoseconds, with a mark if the value was put back.
-_ENQUEUED: Final = re.compile(rb"/\+?\d{16,}")
+_ENQUEUED: Final = re.compile(rb"\+?\d{16,}")
 
 
 class Queue(Named):
@@ -33,8 +33,7 @@ class Queue(Named):
         check_async(client)
         self._client = client
         self._prefix = encode_key(name)
-        self._values = QueuedValues(client, self._prefix + b"/", "mod_revision")
-        self._has_warned = False
+        self._values = QueuedValues(client, self._prefix + b"/", "mod_revision", _ENQUEUED)
 
     def _shown_name(self) -> bytes:
         return self._prefix
@@ -46,7 +45,7 @@ class Queue(Named):
         """
         with one_call(self._client.backend, "enqueue"):
             while True:
-                key = self._prefix + b"/%d" % SYSTEM.unix_time_ns()
+                key = self._prefix + b"/%019d" % SYSTEM.unix_time_ns()  # padded, for a clock that shows 1970
                 if await self._client.txn(compare=[Key(key).version == 0], success=[Put(key, value)]):
                     return key
 
@@ -58,16 +57,9 @@ class Queue(Named):
         >>> numbers.dequeue(timeout_s=5)
         b'1'
 
-        Raises QueueEmpty after `timeout_s`; with 0, it tries once. Raises another ApiError if the server
-        did not confirm whether a value was taken. That value is put back if the response still arrives, and
-        is lost if it does not.
+        Raises QueueEmpty after `timeout_s`; with 0, it tries once. Raises QueueBlocked if the oldest key
+        under the queue's name is not one of its values. Raises an ApiError if the server did not confirm
+        whether a value was taken. That value is put back if the response still arrives, and is lost if it
+        does not.
         """
-        kv = await self._values.take(seconds(timeout_s))
-        if not (self._has_warned or _ENQUEUED.fullmatch(kv.key, len(self._prefix))):
-            self._has_warned = True
-            LOG.warning(
-                "queue %r has taken and deleted %r, which it had not enqueued: rename the queue",
-                self._prefix,
-                kv.key,
-            )
-        return kv.value
+        return (await self._values.take(seconds(timeout_s))).value

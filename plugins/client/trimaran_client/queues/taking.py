@@ -6,6 +6,7 @@ return, the value goes back: in a plain queue, to the end.
 
 from __future__ import annotations
 
+import re
 from contextlib import suppress
 from functools import partial
 
@@ -29,16 +30,21 @@ class QueueEmpty(Exception):
     """No value arrived within the timeout, and none was taken."""
 
 
+class QueueBlocked(Exception):
+    """The next key under the queue's name was not written by such a queue. It stays, and blocks the values behind it."""
+
+
 class _QueueUnread(QueueEmpty, DeadlineExceeded):
     """The timeout passed before the queue could be read."""
 
 
 class QueuedValues:
-    """The keys under `prefix`, sorted `by`."""
+    """The keys under `prefix`, sorted `by`. `layout` matches what follows the prefix in the queue's own keys."""
 
-    def __init__(self, client: BaseClient, prefix: bytes, by: SortBy) -> None:
+    def __init__(self, client: BaseClient, prefix: bytes, by: SortBy, layout: re.Pattern[bytes]) -> None:
         self._client = client
         self._prefix = prefix
+        self._layout = layout
         self._first = Get(*prefix_bounds(prefix), limit=1, sort_by=by)
 
     async def take(self, timeout_s: float | None) -> KeyValue:
@@ -52,6 +58,7 @@ class QueuedValues:
                 ends_at, page = wait_end(timeout_s), await self._read_first(self._client.request)
                 while True:
                     if page.kvs:
+                        self._check_own(page.kvs[0].key)
                         is_deleting = True
                         if await self._delete(page.kvs[0]):
                             undo_if_missed(partial(self.put_back, page.kvs[0]))
@@ -67,6 +74,14 @@ class QueuedValues:
                 raise
             raise _QueueUnread(error.text) from error
         raise QueueEmpty(f"nothing was added to {name} within {timeout_s:g} s")
+
+    def _check_own(self, key: bytes) -> None:
+        """Skipping such a key instead would make each call read past it."""
+        if not self._layout.fullmatch(key, len(self._prefix)):
+            raise QueueBlocked(
+                f"the queue {self._prefix[:-1]!r} did not write {key!r}, and so does not take it: rename the queue, or "
+                "move that key"
+            )
 
     async def _read_first(self, read: Read) -> RangePage:
         is_plain = self._first.sort_by == "mod_revision"

@@ -44,6 +44,7 @@ from trimaran_client.queues.job import Job as Job
 from trimaran_client.queues.job import JobLost as JobLost
 from trimaran_client.queues.priority_queue import PriorityQueue as PriorityQueue
 from trimaran_client.queues.queue import Queue as Queue
+from trimaran_client.queues.queue import QueueBlocked as QueueBlocked
 from trimaran_client.queues.queue import QueueEmpty as QueueEmpty
 from trimaran_client.queues.work_queue import DeadLetter as DeadLetter
 from trimaran_client.queues.work_queue import WorkQueue as WorkQueue

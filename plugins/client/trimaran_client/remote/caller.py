@@ -275,7 +275,7 @@ class RemoteCaller:
 
         Raises ValueError for an invalid URL.
         """
-        endpoint = parse_endpoint(url)
+        endpoint = parse_endpoint(url, requires_tls=self.balancer.settings.requires_tls)
         sub = self.balancer.find(endpoint.url)
         if sub is not None:
             return sub.channel

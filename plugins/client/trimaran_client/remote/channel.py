@@ -67,16 +67,12 @@ class ChannelSettings:
     gzip: bool = False
     user_agent: str = "trimaran"
     certificates: CertificateFiles = field(default_factory=CertificateFiles)
+    #: Whether no endpoint on the network may be plain HTTP.
+    requires_tls: bool = False
     #: Waits until the server has started, which `dial_timeout_s` does not limit. Raises DialFailed.
     before_dial: Callable[[ServerEndpoint], Awaitable[None]] | None = None
     #: Called when a server has responded, before any call is sent to it. It may raise DialFailed.
     after_dial: Callable[[ServerEndpoint], None] | None = None
-
-    def scheme_advice(self, endpoint: ServerEndpoint) -> str:
-        """What to change if the program has TLS options, but this endpoint is plain HTTP by default; otherwise ""."""
-        if not endpoint.lacks_scheme or (self.tls is None and self.certificates.is_default):
-            return ""
-        return f"the endpoint has no scheme, so it uses plain HTTP, and ignores the TLS options: write https://{endpoint.authority}"
 
     def __post_init__(self) -> None:
         names = ("dial_timeout_s", "keepalive_interval_s", "keepalive_timeout_s", "send_bytes_max", "receive_bytes_max")
@@ -335,8 +331,6 @@ class Channel:
             if self._closed:
                 dialling.reason = _CLOSED
             if dialling.link is None and not self.connected:
-                if advice := self.settings.scheme_advice(self.endpoint):
-                    dialling.reason += f"; {advice}"
                 self._link = None
                 self._dial_error = NotSent(self.endpoint.url, dialling.reason)
             self._dialling = None

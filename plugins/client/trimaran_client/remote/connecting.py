@@ -17,7 +17,6 @@ from trimaran_client.backend import CallOptions
 from trimaran_client.client import Client
 from trimaran_client.closed import ClientClosed
 from trimaran_client.durations import seconds
-from trimaran_client.log_relay import LOG
 from trimaran_client.loop_clock import keep_loop_running
 from trimaran_client.opening import Opening
 from trimaran_client.remote.backend import RemoteBackend
@@ -37,6 +36,10 @@ from trimaran_client.timeouts import TIMEOUT_S
 #: The oldest etcd version with every API that this client uses: learners, progress on request.
 OLDEST_VERSION = (3, 4)
 _MIB = 1024 * 1024
+#: Why a shared store's client keeps its endpoint.
+STAYS_WITH_HOST = (
+    "a shared store's client stays with its host, which it must be able to replace: to reach other members, use connect"
+)
 
 
 class OldCluster(ApiError):
@@ -54,6 +57,7 @@ class RemoteClient(Client):
         self._caller = caller
         self._reopening = backend.reopening
         self._first_endpoints = backend.endpoints
+        self._is_shared_store = False
 
     def _shown_name(self) -> str:
         return ",".join(self.endpoints or self._first_endpoints)  # a closed client has none
@@ -77,9 +81,12 @@ class RemoteClient(Client):
         return self._caller.balancer.passed_over
 
     def set_endpoints(self, endpoints: str | Iterable[str]) -> None:
-        """Use these endpoints from now on. Running calls finish; watches and leases move. Raises ValueError."""
-        parsed = parse_endpoints(endpoints)
-        _warn_of_missing_schemes(parsed, self._caller.balancer.settings)
+        """Use these endpoints from now on. Running calls finish; watches and leases move.
+
+        Raises ValueError as `connect` does, and RuntimeError for a shared store.
+        """
+        self._check_may_move()
+        parsed = parse_endpoints(endpoints, requires_tls=self._caller.balancer.settings.requires_tls)
         if self._reopening and self._reopening.owner.is_ancestor:
             self._reopening.endpoints = {endpoint.url: endpoint for endpoint in parsed}
         else:
@@ -88,26 +95,28 @@ class RemoteClient(Client):
     async def sync(self) -> tuple[str, ...]:
         """Use the cluster's current voting members as endpoints; returns their client URLs.
 
-        Learners are left out, and so are members without client URLs, which have not started. If no member remains, the
-        endpoints do not change.
+        Learners are left out, and so are members without client URLs, which have not started. A client with TLS options
+        leaves out http:// URLs. If no URL remains, the endpoints do not change. Raises RuntimeError for a shared store.
         """
+        self._check_may_move()
         members = await self.cluster.members()
         urls = [url for member in members if not member.is_learner for url in member.client_urls]
+        if self._caller.balancer.settings.requires_tls:
+            urls = [url for url in urls if not url.lower().startswith("http://")]
         if urls:
             self.set_endpoints(urls)
         return tuple(urls)
 
-
-def _warn_of_missing_schemes(endpoints: Iterable[ServerEndpoint], settings: ChannelSettings) -> None:
-    """Only a warning, because released programs may rely on plain HTTP there."""
-    for advice in filter(None, map(settings.scheme_advice, endpoints)):
-        LOG.warning("passwords and data are not encrypted: %s", advice)
+    def _check_may_move(self) -> None:
+        if self._is_shared_store:
+            raise RuntimeError(STAYS_WITH_HOST)
 
 
-def parse_endpoints(endpoints: str | Iterable[str]) -> list[ServerEndpoint]:
+def parse_endpoints(endpoints: str | Iterable[str], *, requires_tls: bool = False) -> list[ServerEndpoint]:
     """Parse one URL, several separated by commas, or a list of either. Raises ValueError if there is none."""
     texts = [endpoints] if isinstance(endpoints, str) else list(endpoints)
-    found = [parse_endpoint(text.strip()) for each in texts for text in each.split(",") if text.strip()]
+    urls = [text.strip() for each in texts for text in each.split(",") if text.strip()]
+    found = [parse_endpoint(url, requires_tls=requires_tls) for url in urls]
     if not found:
         raise ValueError(f"no endpoint in {endpoints!r}; pass a URL such as http://127.0.0.1:2379")
     return found
@@ -128,7 +137,7 @@ class connect(Opening[RemoteClient]):  # noqa: N801  # used as a function: `asyn
     definitely not applied.
 
     Args:
-        endpoints: URLs ("http://host:2379", "https://...", "unix:///path"), or "host:2379" for http;
+        endpoints: URLs ("http://host:2379", "https://...", "unix:///path"), or "host:2379";
             several as a list or separated by commas. Each gets one connection, and calls are sent to
             them in turn. A path such as "./data" is a data directory that another process has open with
             `open_store` or `trimaran serve`.
@@ -138,7 +147,8 @@ class connect(Opening[RemoteClient]):  # noqa: N801  # used as a function: `asyn
         ca_file, cert_file, key_file, verify: for https. Without `ca_file`, the system's CAs are
             trusted; `verify=False` trusts any server. If the files change, the next connection uses the
             new ones.
-        tls: an `ssl.SSLContext`, instead of those four.
+        tls: an `ssl.SSLContext`, instead of those four. With any of the five, "host:2379" means https, and
+            an http:// endpoint is an error.
         timeout_s: the time limit for one call with all its retries; None for no limit. Does not apply
             to watches and kept-alive leases. `client.using(timeout_s=...)` returns the same client with
             another limit. In a call without a limit, such as a snapshot, this one still applies to the
@@ -159,6 +169,9 @@ class connect(Opening[RemoteClient]):  # noqa: N801  # used as a function: `asyn
 
     Raises ValueError for invalid arguments.
     """
+
+    #: Whether the TLS options apply only to the endpoints that ask for TLS.
+    _allows_http = False
 
     def __init__(
         self,
@@ -207,13 +220,15 @@ class connect(Opening[RemoteClient]):  # noqa: N801  # used as a function: `asyn
             raise ValueError(f"token and user {user!r} are mutually exclusive: pass only one")
         if password and not user:
             raise ValueError("password requires user")
-        self._endpoints = parse_endpoints(endpoints)
         certificates = CertificateFiles(ca_file, cert_file, key_file, verify=verify)
+        requires_tls = not self._allows_http and (tls is not None or not certificates.is_default)
+        self._endpoints = parse_endpoints(endpoints, requires_tls=requires_tls)
         if tls is None and any(endpoint.secure for endpoint in self._endpoints):
             certificates.context()  # report invalid files now
         self._settings = ChannelSettings(
             tls=tls,
             certificates=certificates,
+            requires_tls=requires_tls,
             dial_timeout_s=dial_timeout_s,
             keepalive_interval_s=keepalive_interval_s,
             keepalive_timeout_s=keepalive_timeout_s,
@@ -221,7 +236,6 @@ class connect(Opening[RemoteClient]):  # noqa: N801  # used as a function: `asyn
             receive_bytes_max=receive_bytes_max,
             gzip=gzip,
         )
-        _warn_of_missing_schemes(self._endpoints, self._settings)
         self._credentials = (user, password, token)
         self._options = CallOptions(timeout_s, require_leader)
         self._metadata = tuple(metadata)
@@ -288,6 +302,12 @@ class connect(Opening[RemoteClient]):  # noqa: N801  # used as a function: `asyn
                 await self._tasks.close()
             finally:
                 self._visits.close()  # only now, because a dial that has just succeeded still adds its visit
+
+
+class EtcdctlConnection(connect):
+    """`connect` as etcd's tools do it: an http:// endpoint ignores the TLS options, which a shell may have for another."""
+
+    _allows_http = True
 
 
 async def reject_old(client: RemoteClient) -> None:

@@ -11,7 +11,7 @@ from __future__ import annotations
 import os
 import shlex
 from contextlib import suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 from urllib.parse import urlsplit
@@ -39,8 +39,6 @@ class ServerEndpoint:
     port: int
     path: str
     authority: str
-    #: It was given as `host:port`, which means http.
-    lacks_scheme: bool = field(default=False, compare=False)
 
     @property
     def place(self) -> str | tuple[str, int]:
@@ -69,8 +67,8 @@ def request_socket(directory: str | Path) -> bool:
     return True
 
 
-def parse_endpoint(text: str) -> ServerEndpoint:
-    """Raises ValueError that names the URL and the problem."""
+def parse_endpoint(text: str, *, requires_tls: bool = False) -> ServerEndpoint:
+    """Raises ValueError that names the URL and the problem. With `requires_tls`, `host:port` is https, and http is refused."""
     if is_directory(text):
         require_posix("a store in a directory")
         directory = Path(expand_home(text)).absolute()
@@ -83,7 +81,8 @@ def parse_endpoint(text: str) -> ServerEndpoint:
     if colon and scheme in ("unix", "unixs"):
         return _unix(text, scheme, rest)
     if "://" not in text:
-        return replace(_network(text, "http", f"http://{text}"), lacks_scheme=True)
+        scheme = "https" if requires_tls else "http"
+        return _network(text, scheme, f"{scheme}://{text}")
     scheme = text.partition("://")[0].lower()
     if scheme == "profile":
         raise ValueError(
@@ -91,6 +90,8 @@ def parse_endpoint(text: str) -> ServerEndpoint:
         )
     if scheme not in ("http", "https"):
         raise ValueError(f"endpoint {text!r} has the unsupported scheme {scheme!r}; use http, https, unix or unixs")
+    if scheme == "http" and requires_tls:
+        raise ValueError(f"endpoint {text!r} has no TLS, but the client has TLS options: write https://, or omit those")
     return _network(text, scheme, text)
 
 

@@ -41,6 +41,7 @@ class RevertPreview:
         revision: the revision that it returns to; 0 for a revert from a `source`.
         lease_ended: keys whose lease has ended. They are skipped, or with `without_lease` are among the writes.
         changed: keys that are skipped because they have changed after `seen_revision`, or may have.
+        locks: keys of locks, leaderships, permits and jobs in progress, which are neither deleted nor restored.
     """
 
     revision: int = 0
@@ -49,6 +50,7 @@ class RevertPreview:
     delete: int = 0
     lease_ended: int = 0
     changed: int = 0
+    locks: int = 0
 
     @property
     def writes(self) -> int:
@@ -173,18 +175,20 @@ class Revert:
         await self._begin()
         differences = self._differences(revision)
         counts: Counter[RevertAction] = Counter()
-        lease_ended = changed = 0
+        lease_ended = changed = locks = 0
         while (steps := await self._next_steps(differences)) is not None:
             steps = list(map(self._unless_unseen, steps))
             changed += sum(map(_is_unseen, steps))
             spool.append([(step.action.value, *step[1:]) for step in steps])
             counts.update(step.action for step in steps)
             lease_ended += sum(step.lease_ended for step in steps)
+            locks += sum(step.is_lock for step in steps)
             if self._on_progress is not None:
                 self._on_progress(differences.compared)
             await anyio.lowlevel.checkpoint()
         restore, overwrite = counts[RevertAction.RESTORE], counts[RevertAction.OVERWRITE]
-        self.preview = RevertPreview(revision, restore, overwrite, counts[RevertAction.DELETE], lease_ended, changed)
+        delete = counts[RevertAction.DELETE]
+        self.preview = RevertPreview(revision, restore, overwrite, delete, lease_ended, changed, locks)
 
     def _differences(self, revision: int) -> Differences:
         backend, request = self._backend, self._request
@@ -206,7 +210,7 @@ class Revert:
 
 
 def _is_unseen(step: RevertStep) -> bool:
-    return step.action is RevertAction.SKIP and not step.lease_ended
+    return step.action is RevertAction.SKIP and not (step.lease_ended or step.is_lock)
 
 
 def _pages(spool: _Steps) -> Iterator[list[RevertStep]]:

@@ -5,6 +5,7 @@ Invariant: it holds one page of each side.
 
 from __future__ import annotations
 
+import re
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable
 from enum import Enum
@@ -14,7 +15,6 @@ from trimaran.api.errors import PermissionDenied
 from trimaran.api.keyrange import KeyRange
 from trimaran.api.ttl_lease import is_ttl_lease
 from trimaran_client.backend import Backend
-from trimaran_client.leasing import is_claim_on_reusable_lease
 from trimaran_client.scanning import PAGE_BYTES
 from trimaran_client.values import KeyValue
 
@@ -25,12 +25,15 @@ _PAGE_KEYS: Final = 1_000
 #: After this many lookups of single leases, the list of all leases is cheaper.
 _LOOKUPS_MAX: Final = 100
 _LEASES_CACHED_MAX: Final = 10_000
+_JOB_CLAIM: Final = re.compile(rb"/claims/\d{20}-[0-9a-f]{8}\Z")
+#: How the key of a permit, a read-write lock or a barrier's waiter ends.
+_NANOSECONDS: Final = re.compile(rb"/\d{16,}\Z")
 
 
 class RevertAction(Enum):
     """RESTORE puts a missing key, and OVERWRITE an existing one.
 
-    SKIP leaves a key alone, because its lease has ended or it may have changed after `seen_revision`.
+    SKIP leaves a key alone, because it belongs to a lock, its lease has ended, or it may have changed after `seen_revision`.
     """
 
     RESTORE = "restore"
@@ -49,6 +52,19 @@ class RevertStep(NamedTuple):
     mod_revision: int
     #: The key had a lease that no longer exists.
     lease_ended: bool = False
+    #: The key is or was that of a lock, a leadership, a permit or a job in progress.
+    is_lock: bool = False
+
+
+def _is_lock(kv: KeyValue | None) -> bool:
+    """Deleting such a key would let a second holder in, and restoring it would make one that nobody releases.
+
+    A lease alone does not tell, because registrations and keys with a TTL have one too.
+    """
+    if kv is None or not kv.lease:
+        return False
+    is_permit = not kv.value and _NANOSECONDS.search(kv.key)
+    return bool(kv.key.endswith(b"/%x" % kv.lease) or _JOB_CLAIM.search(kv.key) or is_permit)
 
 
 class Cursor:
@@ -100,9 +116,6 @@ class Leases:
         self._lookups = 0
         self._all: frozenset[int] | None = None
 
-    async def has_owner(self, kv: KeyValue) -> bool:
-        return not is_claim_on_reusable_lease(kv) and await self.exists(kv.lease)
-
     async def exists(self, lease: int) -> bool:
         if lease in self._known:
             return self._known[lease]
@@ -153,14 +166,20 @@ class Differences:
         if current is not None and self._deleted_only:
             return None
         seen = 0 if current is None else current.mod_revision
+        if (
+            wanted is not None
+            and current is not None
+            and (wanted.value, wanted.lease) == (current.value, current.lease)
+        ):
+            return None
+        if _is_lock(wanted) or _is_lock(current):
+            return RevertStep(RevertAction.SKIP, key, b"", 0, seen, is_lock=True)
         if wanted is None:
             return RevertStep(RevertAction.DELETE, key, b"", 0, seen)
         action = RevertAction.RESTORE if current is None else RevertAction.OVERWRITE
         has_value = current is not None and current.value == wanted.value
         has_lease = current is not None and current.lease == wanted.lease
-        if has_value and has_lease:
-            return None
-        if not wanted.lease or (self._leases is not None and (has_lease or await self._leases.has_owner(wanted))):
+        if not wanted.lease or (self._leases is not None and (has_lease or await self._leases.exists(wanted.lease))):
             return RevertStep(action, key, wanted.value, wanted.lease, seen)
         if has_value:  # its owner has put it again, with a new lease
             return None

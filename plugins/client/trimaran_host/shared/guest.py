@@ -18,7 +18,7 @@ import anyio
 
 import trimaran
 from trimaran.failures import StartupError
-from trimaran_client.remote.connecting import RemoteClient, connect
+from trimaran_client.remote.connecting import EtcdctlConnection, RemoteClient
 from trimaran_client.remote.endpoint import ServerEndpoint
 from trimaran_client.remote.failures import DialFailed
 from trimaran_client.system import SYSTEM
@@ -33,7 +33,7 @@ from trimaran_host.shared.terms import Terms
 _WAIT_S: Final = 30.0
 
 
-class Guest(connect):
+class Guest(EtcdctlConnection):
     """A command's client of one directory. Entering waits for a host; if none can run, calls fail with the reason."""
 
     def __init__(self, endpoints: Sequence[str], **options: Any) -> None:

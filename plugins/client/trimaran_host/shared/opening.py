@@ -17,7 +17,7 @@ import trimaran
 from trimaran_client.durations import seconds
 from trimaran_client.log_relay import LOG
 from trimaran_client.loop_clock import keep_loop_running
-from trimaran_client.remote.connecting import RemoteClient, connect
+from trimaran_client.remote.connecting import STAYS_WITH_HOST, RemoteClient, connect
 from trimaran_client.remote.endpoint import ServerEndpoint, parse_endpoint
 from trimaran_client.timeouts import GRACE_S, TIMEOUT_S
 from trimaran_host.shared import profile
@@ -106,6 +106,8 @@ def _check_unused(settings: Mapping[str, Any]) -> None:
 class _SharedStore(connect):
     def __init__(self, plan: Plan, open_timeout_s: float | None, options: Mapping[str, Any]) -> None:
         super().__init__("/", **{"send_bytes_max": 2**31 - 1, **options})  # the node's own limit applies
+        if self._auto_sync_interval_s is not None:
+            raise ValueError(f"auto_sync_interval_s cannot be used, because {STAYS_WITH_HOST}")
         self._endpoints = [parse_endpoint(str(plan.data_dir))]  # directly, because it may contain a comma
         self._attachment = Attachment(plan)
         self._run = RunDirectory(plan.data_dir)
@@ -125,6 +127,7 @@ class _SharedStore(connect):
             if isinstance(error, TimeoutError):  # the host may have given the reason
                 self._attachment.notices.log_new()
             raise
+        client._is_shared_store = True
         self._renewals.own = file
         self._caller.find_outage = self._attachment.notices.outage
         self._attachment.notices.log_new()

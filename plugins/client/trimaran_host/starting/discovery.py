@@ -81,14 +81,14 @@ class Discovery(NamedTuple):
                 await trio.sleep(wait_s)
 
     def _client(self) -> connect:
-        from trimaran_client.remote.connecting import connect
+        from trimaran_client.remote.connecting import EtcdctlConnection
 
         flags = self.flags
         name, _, password = flags["user"].partition(":")
         secure = flags["cacert"] or flags["cert"] or not flags["insecure_transport"]
         endpoints = [each.strip() for each in flags["endpoints"].split(",") if each.strip()]
         try:
-            return connect(
+            return EtcdctlConnection(
                 [each if "://" in each or not secure else f"https://{each}" for each in endpoints],
                 user=name,
                 password=flags["password"] or password,

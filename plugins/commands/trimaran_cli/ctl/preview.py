@@ -35,6 +35,8 @@ def _line(settings: Settings, step: RevertStep, missing_verb: str) -> str:
     line = f"  {verb:<9}  {key_text(settings, step.key)}"
     if step.action in (RevertAction.RESTORE, RevertAction.OVERWRITE):
         line += f" = {short_text(settings, step.value)}"
+    if step.is_lock:
+        return f"{line}  (a lock or claim)"
     return line + ("  (had a lease)" if step.lease_ended else "")
 
 

@@ -101,6 +101,8 @@ class Job:
                 click.echo("Only this exact key was compared: --prefix includes the keys that begin with it.", err=True)
         if preview.changed:
             yield f"{counted(preview.changed)} may have newer writes, and will be skipped."
+        if preview.locks:
+            yield f"{counted(preview.locks)} of locks or claims will be skipped."
         if preview.lease_ended:
             had = f"{counted(preview.lease_ended)} had a lease{'' if is_foreign else ' that has ended'}"
             yield lease_line(had, without_lease=self.without_lease)

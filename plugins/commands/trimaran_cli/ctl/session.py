@@ -23,7 +23,7 @@ from trimaran_cli.ctl.flags import Settings, current_endpoints
 from trimaran_client.batching import is_too_large
 from trimaran_client.client import Client
 from trimaran_client.remote.backend import RemoteBackend
-from trimaran_client.remote.connecting import RemoteClient, connect
+from trimaran_client.remote.connecting import EtcdctlConnection, RemoteClient, connect
 from trimaran_client.remote.endpoint import is_directory
 from trimaran_client.remote.failures import ConnectionLost, MixedClusters, NotSent
 from trimaran_client.undo.times import HistoryCompacted, TimesUnavailable
@@ -110,7 +110,7 @@ def connected(settings: Settings, **changed: Any) -> connect:
         from trimaran_host.shared.guest import Guest  # only now, so that other commands start faster
 
         return Guest(urls, **options)
-    return connect(urls, **options)
+    return EtcdctlConnection(urls, **options)
 
 
 def for_long_calls(settings: Settings) -> Settings:

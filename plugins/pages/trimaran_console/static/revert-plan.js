@@ -39,7 +39,8 @@ export async function plan(keys, revision, options, signal) {
   for await (const [wanted, current] of pairs(read(keys, revision, signal), read(keys, header.revision, signal))) {
     const step = await stepFor(wanted, current, options, exists);
     if (!step) continue;
-    if (BigInt(step.seen) > previewed || deleted.has(step.key)) Object.assign(step, { action: "skip", leaseEnded: false, isNewer: true });
+    const isNewer = BigInt(step.seen) > previewed || deleted.has(step.key);
+    if (isNewer && !step.isLock) Object.assign(step, { action: "skip", leaseEnded: false, isNewer });
     length += step.key.length + step.value.length;
     if (steps.push(step) > STEPS_MAX || length * 0.75 > LIMIT_MIB * 2 ** 20) {
       throw refusal("this revert is too large for the console", "Choose a longer prefix, or use `trimaran revert`.");
@@ -74,13 +75,22 @@ async function* pairs(left, right) {
   }
 }
 
+/** Whether the key is that of a lock, a leadership, a permit or a job in progress. */
+function isLock(kv) {
+  if (!kv?.lease) return false;
+  const key = atob(kv.key);
+  const isPermit = !kv.value && /\/\d{16,}$/.test(key);
+  return key.endsWith(`/${BigInt(kv.lease).toString(16)}`) || /\/claims\/\d{20}-[0-9a-f]{8}$/.test(key) || isPermit;
+}
+
 async function stepFor(wanted, current, { deletedOnly, withoutLease }, exists) {
   if (current && deletedOnly) return null;
   const seen = current?.mod_revision ?? "0";
+  if (wanted && current && current.value === wanted.value && current.lease === wanted.lease) return null;
+  if (isLock(wanted) || isLock(current)) return { action: "skip", key: (wanted ?? current).key, value: "", seen, isLock: true };
   if (!wanted) return { action: "delete", key: current.key, value: "", seen };
   const step = { action: current ? "overwrite" : "restore", key: wanted.key, value: wanted.value ?? "", seen };
   const hasValue = current && current.value === wanted.value;
-  if (hasValue && current.lease === wanted.lease) return null;
   if (!wanted.lease || await exists(wanted.lease)) return { ...step, lease: wanted.lease };
   if (hasValue) return null; // its owner has put it again, with a new lease
   return { ...step, action: withoutLease ? step.action : "skip", leaseEnded: true };

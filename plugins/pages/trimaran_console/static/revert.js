@@ -77,11 +77,13 @@ export function revertPanel(place, keys, revision, { signal, write }, changed) {
 function summary(steps, writes, { withoutLease, seenRevision }) {
   const number = (wanted) => count(steps.filter(({ action }) => action === wanted).length);
   const ended = steps.filter(({ leaseEnded }) => leaseEnded).length;
+  const locks = steps.filter(({ isLock }) => isLock).length;
   const fate = withoutLease ? "put without one: such keys never expire" : "skipped";
   const newer = counted(steps.filter(({ isNewer }) => isNewer).length, "key");
   return [
     seenRevision ? h("p", {}, `This finishes the revert that was previewed at revision ${seenRevision}: ${newer} changed since, and will be skipped.`) : "",
     h("p", {}, writes ? `${number("restore")} to restore, ${number("overwrite")} to overwrite, ${number("delete")} to delete.` : "Nothing to change."),
+    locks ? h("p", {}, `${counted(locks, "key")} of locks or claims will be skipped.`) : "",
     ended ? h("p", { class: "warn" }, `${counted(ended, "key")} had a lease that has ended, and will be ${fate}.`) : ""];
 }
 

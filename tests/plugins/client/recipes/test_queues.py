@@ -13,7 +13,8 @@ from tests.plugins.client.ends import SOON_S, End
 from tests.plugins.client.recipes.several import client_of, clients, keys
 from trimaran_client import Client
 from trimaran_client.queues.priority_queue import PriorityQueue
-from trimaran_client.queues.queue import Queue, QueueEmpty
+from trimaran_client.queues.queue import Queue, QueueBlocked, QueueEmpty
+from trimaran_client.system import SYSTEM
 
 pytestmark = pytest.mark.anyio
 
@@ -34,15 +35,15 @@ async def test_dequeue_that_times_out_takes_nothing(end: End, kind: type[Queue |
     async with clients(end, 1) as [client]:
         with pytest.raises(QueueEmpty, match=r"nothing was added to .*q/ within 0\.05 s"):
             await kind(client, end.key("q")).dequeue(timeout_s=0.05)
-        await client.put(end.key("q/1"), b"job")
+        await client.put(end.key(f"q/{1:019}" if kind is Queue else f"q/00000/{1:016}"), b"job")
         assert await kind(client, end.key("q")).dequeue(timeout_s=SOON_S) == b"job"
 
 
 async def test_order_follows_revisions_and_not_key_names(end: End) -> None:
     """recipe.Queue takes the lowest revision, because names come from clocks that may differ."""
     async with clients(end, 1) as [client]:
-        await client.put(end.key("q/2"), b"first")
-        await client.put(end.key("q/1"), b"second")
+        await client.put(end.key(f"q/{2:019}"), b"first")
+        await client.put(end.key(f"q/{1:019}"), b"second")
         queue = Queue(client, end.key("q"))
         assert [await queue.dequeue(), await queue.dequeue()] == [b"first", b"second"]
 
@@ -252,3 +253,30 @@ async def test_enqueue_keeps_a_value_that_an_older_consumer_puts_back(end: End, 
         monkeypatch.setattr(client, "request", read_then_put_back)
         await queue.enqueue(b"second", 1)
         assert [await queue.dequeue(timeout_s=0) for _ in range(2)] == [b"first", b"second"]
+
+
+@pytest.mark.parametrize("kind", [Queue, PriorityQueue])
+@pytest.mark.parametrize("name", ["ada", "7", "00001/7", "jobs/01700000000000000000-0000000a", "a/1700000000000000000"])
+async def test_key_of_another_layout_is_named_and_stays(end, kind, name):
+    async with client_of(end) as client:
+        await client.put(f"orders/{name}", b"a record")
+        with pytest.raises(QueueBlocked, match=f"orders/{name}"):
+            await kind(client, "orders").dequeue(timeout_s=0)
+        assert await client.get(f"orders/{name}")
+
+
+async def test_neither_kind_of_queue_takes_the_values_of_the_other(end):
+    async with client_of(end) as client:
+        await Queue(client, "plain").enqueue(b"")
+        await PriorityQueue(client, "ranked").enqueue(b"", 1)
+        for queue in (PriorityQueue(client, "plain"), Queue(client, "ranked")):
+            with pytest.raises(QueueBlocked):
+                await queue.dequeue(timeout_s=0)
+
+
+async def test_value_from_a_clock_in_1970_is_taken(end, monkeypatch):
+    async with client_of(end) as client:
+        with monkeypatch.context() as patched:
+            patched.setattr(SYSTEM, "unix_time_ns", lambda: 95 * 10**9)
+            await Queue(client, "orders").enqueue(b"early")
+        assert await Queue(client, "orders").dequeue(timeout_s=0) == b"early"

@@ -116,16 +116,6 @@ async def test_wait_for_a_lock_with_a_nested_name_is_logged(end, logged):
     assert "belongs to another lock" in logged()[0]
 
 
-async def test_queue_that_takes_an_ordinary_key_says_so_once(end, logged):
-    async with client_of(end) as client:
-        await (queue := client.queue("orders")).enqueue(b"")
-        await client.txn(success=[trimaran.Put("orders/7"), trimaran.Put("orders/8")])
-        for _ in range(3):
-            await queue.dequeue()
-    [text] = logged()
-    assert "orders/7" in text
-
-
 async def test_blocking_lock_that_another_task_holds_is_refused_instead_of_freezing_the_loop():
     async def hold(task_status):
         with node.lock("l"):

@@ -7,7 +7,7 @@ import anyio
 import pytest
 
 from tests import servers
-from trimaran import Put, connect, errors
+from trimaran import Put, connect, errors, recipes
 from trimaran_client import KeyValue, RevertAction, RevertPreview, SkipReason
 from trimaran_client.undo import spool
 from trimaran_client.undo.writer import Writer
@@ -232,6 +232,31 @@ async def test_live_leases_are_attached_again_and_ended_ones_reported(end, witho
         permanent = {b"ended": 0, b"ending": 0} if without_lease else {}
         leases = {kv.key: kv.lease for kv in await client.get_prefix("")}
         assert leases == {b"live": live, b"back": renewed, b"plain": 0, **permanent}
+
+
+@pytest.mark.parametrize("without_lease", [False, True])
+async def test_keys_of_locks_and_claims_are_neither_deleted_nor_restored(end, without_lease):
+    async with end.connect() as whole, whole.namespace(end.key()).session() as session:
+        client, shared = session.client, recipes.RWMutex(session, "shared")
+        await client.work_queue("jobs").enqueue(b"")
+        async with session.lock("released"), session.semaphore("returned", 1):
+            good = (await client.put("registration", b"good", lease=session.lease_id)).revision
+        await client.put("registration", b"bad", lease=session.lease_id)
+        await client.put("expiring", b"", ttl_s=600)
+        async with (
+            session.lock("lock"),
+            session.semaphore("permit", 1),
+            session.election("leader").campaign(b"me"),
+            shared.read(),
+            client.work_queue("jobs").take() as job,
+            client.revert("", prefix=True, to_revision=good, without_lease=without_lease) as revert,
+        ):
+            assert revert.preview == RevertPreview(
+                good, overwrite=1, delete=2, locks=7
+            )  # one deletes the job's counter
+            assert not (await revert.apply()).skipped
+            assert await client.txn(compare=[job.held])
+        assert await contents(client) == {b"registration": b"good"}
 
 
 async def test_ended_leases_are_found_among_many(end):

@@ -125,6 +125,22 @@ def test_a_prefix_is_previewed_and_later_changes_are_kept(member, gateway, open_
     assert (gateway.get(b"/p/ended"), gateway.get(b"/p/many/007")) == (b"v", b"theirs")
 
 
+def test_revert_leaves_locks_and_claims_alone(member, gateway, open_page):
+    lease = int(gateway.grant(600))
+    good = gateway.put(b"/l/released/%x" % lease, b"label", lease)
+    gateway.delete(b"/l/released/%x" % lease)
+    held = [b"/l/lock/%x" % lease, b"/l/permit/1700000000000000000", b"/l/claims/01700000000000000000-0000000a"]
+    for key in (*held, b"/l/registration"):
+        gateway.put(key, b"", lease)
+    page = open_page(member.url, f"keys?prefix=/l/&revision={good}")
+    page.click("Revert this prefix")
+    page.until_text("4 keys of locks or claims will be skipped.", "#revert")
+    page.click("Apply 1 change")
+    page.until_text("Reverted 1 of 1 key.", "#revert")
+    left = gateway.call("kv/range", key=b64(b"/l/"), range_end=b64(b"/l0"))["kvs"]
+    assert sorted(kv["key"] for kv in left) == sorted(map(b64, held))
+
+
 def test_a_read_only_console_shows_times_and_the_preview(tmp_path, open_page):
     with running(trimaran(tmp_path, "--storage", "memory")) as server:
         gateway = Gateway(server.url)
