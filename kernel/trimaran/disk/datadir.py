@@ -131,6 +131,11 @@ class DataDir:
         names = set(self._contents()) - {LOG_LINK, "fixtures"}
         return all(name.startswith("trimaran.") for name in names)
 
+    def unmark_if_empty(self) -> None:
+        """Delete `format` if no store has written here, so that a restore accepts the directory. Raises OSError."""
+        if not self._has_stores():
+            (self.path / _FORMAT).unlink()
+
     def directory_id(self) -> str | None:
         """See `StorageOptions.directory_id`. Raises OSError."""
         lines = {role: name for role, name in read_format(self.path).items() if role != _UNRELATED}

@@ -7,7 +7,7 @@ begins with no state, and the leader sends it. decision.py chooses.
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from functools import partial
 
 import trio
@@ -220,6 +220,7 @@ async def _found(config: NodeConfig, stores: Stores, peers: Peers, machine: Mach
             # A late member creates nothing: the others have done that, and what it has found is theirs.
             urls = [url for each in initial if each.id != own.id for url in each.peer_urls]
             if not any(roster.cluster == cluster for roster in await ask_each_member(peers, urls, _ASK_S, log)):
+                _unmark(stores)
                 raise
     await stores.state_worker.run(lambda: bootstrap(machine, stores.state, initial, cluster))
     _remember(stores, Identity(own.id, cluster), peers.incarnation)
@@ -266,6 +267,12 @@ async def _check_not_here_before(
                 "its data directory, and restore the same snapshot or --to-index as on the others "
                 "(docs/reference/recovery-by-hand.md)"
             )
+
+
+def _unmark(stores: Stores) -> None:
+    if stores.data_dir is not None:
+        with suppress(OSError):  # the refusal is the error to report
+            stores.data_dir.unmark_if_empty()
 
 
 def _remember(stores: Stores, identity: Identity, incarnation: int) -> None:

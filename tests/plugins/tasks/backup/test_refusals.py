@@ -106,6 +106,14 @@ def test_refused_member_of_a_new_cluster_still_counts_as_empty():
         node("data", backup_url="missing", **member)
 
 
+def test_directory_of_a_refused_member_takes_a_restore():
+    run("first")
+    with pytest.raises(ConfigError, match="has a backup"):
+        node("data", initial_cluster="default=unix://a:1,b=unix://b:1", **MANUAL, **PEERS)
+    cli("snapshot", "restore", "backup", "--data-dir", "data")
+    assert run("data", **MANUAL) == 2
+
+
 def test_no_store_is_created_while_the_archive_cannot_be_listed(monkeypatch):
     with monkeypatch.context() as patched, refused(ConfigError, "cannot be checked: unreachable"):
         patched.setattr(Directory, "pages", Mock(side_effect=ArchiveError("unreachable")))
