@@ -1,6 +1,7 @@
 """A member that was started alone, and an --initial-cluster that names others."""
 
 from dataclasses import replace
+from functools import partial
 
 import pytest
 import trio
@@ -75,12 +76,94 @@ def test_renamed_member_may_be_listed_under_its_former_name(a):
     run(main)
 
 
-def test_member_that_was_restored_alone_starts_and_restarts_before_the_others_join(tmp_path, a, b):
+@pytest.fixture
+def snapshot(tmp_path):
     with trimaran.open_node_blocking(storage="memory") as source:
         save_snapshot_blocking(source, tmp_path / "snapshot.db")
-    run_restore(tmp_path / "snapshot.db", a)
+    return tmp_path / "snapshot.db"
+
+
+def test_member_that_was_restored_alone_starts_and_restarts_before_the_others_join(snapshot, a, b):
+    run_restore(snapshot, a)
     for _ in range(2):
         trio.run(start, replace(a, initial_cluster=listing(a, b), initial_cluster_state=NEW))
+
+
+@pytest.mark.parametrize("state", [NEW, AUTO])
+def test_member_that_was_restored_alone_is_refused_beside_another_and_the_remedy_works(
+    snapshot, a, b, state, monkeypatch
+):
+    monkeypatch.setattr(lone_member, "_ASK_S", 60.0)
+    listed = [replace(each, initial_cluster=listing(a, b), initial_cluster_state=state) for each in (a, b)]
+
+    async def refused():
+        async with open_node(b, log=QUIET):
+            with pytest.raises(ConfigError, match="names b, and another store runs there alone"):
+                await start(listed[0])
+
+    async def start_both():
+        async with trio.open_nursery() as nursery:
+            for config in listed:
+                nursery.start_soon(start_with_peer, config)
+
+    async def start_with_peer(config):
+        async with open_node(config, log=QUIET) as node:
+            assert len(node.member.machine.members) == 2
+
+    run_restore(snapshot, a)
+    run_restore(snapshot, b)
+    run(refused)
+    for config in listed:
+        config.data_dir.rename(config.data_dir.with_suffix(".old"))
+        run_restore(snapshot, config)
+    run(start_both)
+
+
+def test_members_that_were_restored_alone_and_start_together_notice_each_other(snapshot, a, b, monkeypatch):
+    monkeypatch.setattr(lone_member, "_ASK_S", 60.0)
+
+    async def refused(config, scope):
+        with pytest.raises(ConfigError, match="was restored without that list"):
+            await start(replace(config, initial_cluster=listing(a, b), initial_cluster_state=NEW))
+        scope.cancel()
+
+    async def main():
+        async with trio.open_nursery() as nursery:
+            for config in (a, b):
+                nursery.start_soon(refused, config, nursery.cancel_scope)
+
+    run_restore(snapshot, a)
+    run_restore(snapshot, b)
+    run(main)
+
+
+def test_member_that_was_restored_alone_and_has_served_restarts_beside_another_store(snapshot, a, b):
+    async def main():
+        await start(a)
+        async with open_node(replace(b, initial_cluster_state=NEW), log=QUIET):
+            await start(replace(a, initial_cluster=listing(a, b)))
+
+    run_restore(snapshot, a)
+    run(main)
+
+
+def test_member_that_was_restored_alone_starts_while_its_old_cluster_dials_it(tmp_path, snapshot, a, b):
+    c = member(tmp_path, "c")
+    listed = partial(replace, initial_cluster=listing(a, b, c), initial_cluster_state=NEW)
+
+    async def serve_until_cancelled():
+        async with open_node(listed(c), log=QUIET):
+            await trio.sleep_forever()
+
+    async def main():
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(serve_until_cancelled)
+            async with open_node(listed(b), log=QUIET):
+                await start(listed(a))
+            nursery.cancel_scope.cancel()
+
+    run_restore(snapshot, a)
+    run(main)
 
 
 def test_member_add_that_is_only_in_the_log_counts():

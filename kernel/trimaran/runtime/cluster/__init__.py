@@ -8,11 +8,11 @@ transfer.py         one snapshot over its own link
 snapshots.py        all transfers of a member
 exchange.py         messages and snapshots of a consensus
 engine.py           a consensus or a shared log, behind one interface
-lone_member.py      refuses a list of others for a member that was started alone
 new_cluster.py      --force-new-cluster
 repair.py           damage and unfinished repairs at a start
 decision.py         how a member starts, as one pure function
 refusals.py         what it says if it does not
 findings.py         gathers the facts for that
+lone_member.py      refuses a list of others for a member that was started or restored alone
 start.py            the engine for a consensus, up to the first turn
 """

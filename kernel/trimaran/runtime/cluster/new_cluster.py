@@ -139,7 +139,7 @@ def _has_moved(config: NodeConfig, known: Sequence[str]) -> bool:
 async def _is_reached(resources: Resources, own: MemberInfo, within_s: float) -> bool:
     """Whether a stored URL leads to this process, whose settings may be outdated."""
     peers, nonce, senders = resources.peers, resources.random.getrandbits(64) | 1, set[int]()
-    peers.on_dialed = senders.add
+    peers.on_dialed = lambda greeting: senders.add(greeting.sender)
     for url in own.peer_urls:
         with trio.move_on_after(within_s), suppress(LinkError, RemovedError, OutdatedError):
             await (await peers.dial(url, Greeting(Purpose.MEMBERS, 0, nonce, 0))).aclose()

@@ -104,7 +104,7 @@ class ConsensusEngine:
             place, contents = await self.ask_for_place(resources, contents, was_removed=was_removed)
         machine = machine or await load_machine(stores, log)
         if step is Step.SERVE:
-            await check_listed_members(resources, contents, machine)
+            await check_listed_members(resources, contents, machine, found.facts().file)
             own_id = found.own.member
             contents = await stores.log_worker.run(partial(settle, stores, contents, machine))
             recorded = getattr(machine.members.get(own_id), "incarnation", 0)

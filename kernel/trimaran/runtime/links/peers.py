@@ -144,7 +144,7 @@ class Peers:
         self.has_met_encrypted = False
         #: Set for `--initial-cluster-state auto`: serves a JOIN link, and learns who dials while this member starts.
         self.on_join: Callable[[Link], Awaitable[None]] | None = None
-        self.on_dialed: Callable[[int], None] | None = None
+        self.on_dialed: Callable[[Greeting], None] | None = None
         #: A link without any response for this long is closed and dialed again.
         self.timeout_s = 2 * config.election_timeout_s
         #: The members that are dialed, and this one.
@@ -379,7 +379,7 @@ class Peers:
         inbox = self._inbox
         if inbox is None:
             if self.on_dialed is not None and greeting.sender:
-                self.on_dialed(greeting.sender)
+                self.on_dialed(greeting)
                 await link.send([bytes([GreetingResult.REFUSED]) + b"it has no data, and is waiting to join"])
             raise LinkError("this member is still starting")
         result, reason = inbox.check_sender(greeting, link.proved)

@@ -108,7 +108,8 @@ async def _ask_until_placed(newcomer: Newcomer, peers: Peers, log: Logger) -> Fo
         await _read_request(link)
         await _send_response(link, newcomer.respond())
 
-    peers.on_join, peers.on_dialed = respond, newcomer.dialed_by
+    peers.on_join = respond
+    peers.on_dialed = lambda greeting: newcomer.dialed_by(greeting.sender)
     began = trio.current_time()
     logged: dict[str, float] = {}
 
