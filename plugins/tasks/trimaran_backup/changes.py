@@ -33,6 +33,11 @@ _WAIT_SHARE: Final = 0.75
 _RETRY_MAX_S: Final = 5.0
 #: No log has this point, so a read after it returns only the member's own.
 _NOWHERE: Final = Point(2**63, 0, 0, 0)
+_OLD_COPY: Final = (
+    "this store is not backed up, because it is an older copy of the one whose backup is in {}. To keep this copy, give "
+    "it another backup_url. To load the backup's data instead, stop it, move its directory away, and run `trimaran "
+    "snapshot restore`"
+)
 
 
 class Changes:
@@ -98,6 +103,8 @@ class Changes:
     async def _find(self, own: Report) -> Position | None:
         """Where the newest folder of this cluster ends. Like a directory that is not shared, another user's is skipped."""
         run, ownership = self._run, self._run.ownership
+        if ownership.may_be_copy and not await run.is_alone():  # another member may now renew the claim
+            ownership.may_be_copy = False
         root = await run.in_thread(ownership.look)
         found = [each for each in reversed(root.folders.values()) if each.cluster_id == own.cluster_id]
         if run.memory.begun:  # a retry must not return to the folder that it has left
@@ -109,10 +116,29 @@ class Changes:
             with suppress(ForbiddenError):
                 tip = await run.in_thread(partial(self._tip, folder, folder_name.id))
                 if folder_name.id == ownership.tenure.folder_id or await self._is_own(root, folder_name, tip):
+                    await self._refuse_old_copy(root, tip)
                     await run.in_thread(partial(ownership.adopt, folder_name.id))
                     run.has_folder.set()
                     return Position(folder, folder_name.id, tip or own.reached)
+        await self._refuse_old_copy(root, None)
         return None
+
+    async def _refuse_old_copy(self, root: Root, tip: Point | None) -> None:
+        """Raises ArchiveError if the archive has a later claim of this store, or a `tip` that its log lacks.
+
+        Its start refuses most such copies, but may not have reached the archive. The copy would then begin a new
+        folder, and make that the current one.
+        """
+        ownership = self._run.ownership
+        if not ownership.may_be_copy:
+            return
+        if ownership.is_old_copy(root) or (tip and await self._diverges(tip)):
+            raise ArchiveError(_OLD_COPY.format(self._run.destination))
+        ownership.may_be_copy = False
+
+    async def _diverges(self, tip: Point) -> bool:
+        report, _ = await self._read(Query(tip, is_local=True))
+        return report.link is Link.DIVERGES
 
     async def _is_own(self, root: Root, folder_name: FolderName, tip: Point | None) -> bool:
         """Whether this cluster wrote the folder. Its ID proves nothing: all stores with default settings share it."""

@@ -98,6 +98,8 @@ class Ownership:
         self.newer: LatestFolder | None = None
         #: While it accepts no writes as a standby, it has nothing to archive.
         self.is_frozen = False
+        #: Whether this lone store must still show that it is not an older copy, before it writes to the archive.
+        self.may_be_copy = False
         #: The owner at the last successful look, and whether no look has failed since.
         self._seen: _Owner | None = None
         self._is_watching = False
