@@ -160,6 +160,8 @@ class BackupStart:
         self._ownership.is_frozen = self._archived_revision is not None or (
             config.write_gate is not None and self._ownership.tenure.state is not TenureState.DISPLACED
         )
+        if self._gate is None and self._is_lone_store:
+            self._ownership.may_be_copy = self._ownership.tenure.state is TenureState.OWNER or not self.is_compared
         if self._gate is not None:
             if not self._is_new and await self._is_behind():
                 await trio.to_thread.run_sync(self._replace, abandon_on_cancel=True)
