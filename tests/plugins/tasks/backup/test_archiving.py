@@ -246,7 +246,7 @@ def test_cluster_with_the_same_id_and_another_history_gets_its_own_folder(tmp_pa
     with open_node_blocking(data_dir=other) as node:
         for _ in range(20):  # beyond the end of the archive
             node.put("k", b"second")
-    with slow_first_listing(), archiving(other, url) as node:
+    with slow_first_listing(), archiving(other, url, force_new_cluster=method == "copy") as node:
         archived(url)
         second = observed(node)
     assert len(logged(caplog, "backup_new_history")) == 1

@@ -67,6 +67,21 @@ def test_removed_leader_of_two_is_not_mistaken_for_an_older_copy_of_a_lone_store
         assert "has been permanently removed" in cluster.members[removed].log_text.splitlines()[-1]
 
 
+def test_cluster_that_has_shrunk_to_a_former_follower_keeps_its_backup(tmp_path):
+    (url := tmp_path / "archive").mkdir()
+    with cluster_of(2, "--backup-url", str(url), "--backup-interval", "0.2s") as cluster:
+        removed, [remaining] = cluster.wait_leader(), cluster.followers()
+        archived(url)
+        wait_for("the removal", lambda: cluster.client(remaining).member_remove(cluster.members[removed].id))
+        cluster.wait_exit(removed)
+        for _ in range(2):
+            revision = eventually("a write", lambda: cluster.client(remaining).put(b"k", b"v")).header.revision
+            assert archived(url).tip.revision == revision
+            cluster.terminate(remaining)
+            cluster.start([remaining])
+    assert len(list(url.glob("0*"))) == 1
+
+
 @pytest.mark.parametrize("state", ["new", "auto"])
 def test_late_member_of_a_new_cluster_starts_beside_the_snapshot_of_the_others(tmp_path, state):
     """With `auto`, a new cluster needs all of its members, so the late one is a member that has lost its disk."""

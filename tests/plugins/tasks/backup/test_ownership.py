@@ -18,7 +18,7 @@ from tests import servers
 from tests.compatibility.released.released_build import previous_release
 from tests.plugins.client.embedded.programs import DEADLINE_S
 from tests.plugins.client.host.shared.hosts import holding, hosts, replace_host, until
-from tests.plugins.tasks.backup.live import archived, cli, logged, newest_catalog, remove_claims, slow_first_listing
+from tests.plugins.tasks.backup.live import archived, cli, logged, newest_catalog, remove_claims
 from tests.plugins.tasks.backup.overlapping import AUTO, cut_off, node, run, run_unrelated
 from trimaran import StorageError, errors, open_node_blocking, open_store_blocking
 from trimaran.api.messages import Member
@@ -527,14 +527,14 @@ def test_store_without_backup_restore_looks_often_once_it_has_left_its_folder(mo
 
 
 @pytest.mark.long
-def test_older_copy_of_the_owners_directory_is_behind_until_it_has_claimed_a_new_folder(tmp_path):
+def test_forced_copy_of_the_owners_directory_is_behind_until_it_has_claimed_a_new_folder(tmp_path):
     run("data")
     shutil.copytree("data", "copy")
     run("data"), run("data")
     assert [currency_of(tmp_path / name, "backup") for name in ("data", "copy")] == [Currency.CURRENT, Currency.BEHIND]
     for note in tmp_path.glob("backup/closed-*"):
         note.unlink()  # so that the copy must wait before it claims
-    with slow_first_listing(), node("copy", backup_restore=False):
+    with node("copy", backup_restore=False, force_new_cluster=True):
         until(lambda: list(tmp_path.glob("backup/002-*")))
         assert currency_of(tmp_path / "copy", "backup") is Currency.BEHIND
 

@@ -11,7 +11,7 @@ from unittest.mock import Mock
 import pytest
 
 from tests.plugins.client.host.shared.hosts import until
-from tests.plugins.tasks.backup.live import archived, cli, contents, logged
+from tests.plugins.tasks.backup.live import archived, cli, contents, logged, metrics
 from tests.plugins.tasks.backup.overlapping import node, run
 from trimaran import ConfigError, StartupError, StorageError, open_node_blocking
 from trimaran_backup import ownership
@@ -200,6 +200,58 @@ def test_store_that_a_person_has_put_behind_its_backup_starts(method):
     else:
         cli("snapshot", "restore", "backup", "--to-rev", 2, "--data-dir", "chosen")
     assert [run("chosen", **MANUAL), run("chosen", **MANUAL)] == [2, 3]
+
+
+def assert_backup_of_copy_fails_after_an_outage(monkeypatch, caplog):
+    before = contents(Path("backup"))
+    with monkeypatch.context() as outage:
+        outage.setattr(Directory, "pages", Mock(side_effect=ArchiveError("unreachable")))
+        with node("copy", backup_interval="0.2s", listen_client_urls="http://127.0.0.1:0", **MANUAL) as store:
+            for _ in range(5):  # beyond the archive's revision
+                store.increment("runs")
+            outage.undo()
+            until(
+                lambda: "older copy" in "".join(logged(caplog, "backup_failed")) or len(list(Path().glob("*/00*"))) > 1
+            )
+            found = metrics(store)
+    assert contents(Path("backup")) == before
+    assert (found["newest_timestamp_seconds"], found["failures_total"] > 0) == (0, True), "what `doctor` reports"
+
+
+def test_older_copy_that_starts_during_an_outage_never_takes_over_the_backup(monkeypatch, caplog):
+    run("data", **MANUAL)
+    shutil.copytree("data", "copy")
+    run("data", **MANUAL)
+    assert_backup_of_copy_fails_after_an_outage(monkeypatch, caplog)
+    with refused(ConfigError, "is an older copy"):
+        run("copy", **MANUAL)
+    assert [run("copy", backup_url="another", **MANUAL), run("data", **MANUAL), run("next")] == [7, 3, 4]
+
+
+@pytest.mark.usefixtures("_killed_store")
+def test_copy_of_a_killed_store_never_takes_over_the_backup_even_once_it_has_more_revisions(monkeypatch, caplog):
+    assert_backup_of_copy_fails_after_an_outage(monkeypatch, caplog)
+    before = contents(Path("backup"))
+    run("copy", **MANUAL)
+    assert contents(Path("backup")) == before
+    assert [run("killed", **MANUAL), run("next")] == [3, 4]
+
+
+def test_copy_from_before_the_first_backup_never_takes_over_the_backup(monkeypatch, caplog):
+    open_node_blocking(data_dir="data").close()
+    shutil.copytree("data", "copy")
+    run("data", **MANUAL)
+    assert_backup_of_copy_fails_after_an_outage(monkeypatch, caplog)
+
+
+def test_owner_that_starts_during_an_outage_continues_its_backup(monkeypatch):
+    run("data", **MANUAL)
+    with monkeypatch.context() as outage:
+        outage.setattr(Directory, "pages", Mock(side_effect=ArchiveError("unreachable")))
+        with node("data", **MANUAL) as store:
+            store.increment("runs")
+            outage.undo()
+    assert run("next") == 3
 
 
 def test_directory_that_an_automatic_restore_has_continued_is_refused():
