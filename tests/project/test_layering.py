@@ -60,7 +60,6 @@ INSIDERS = {
     "trimaran_support.self_signed": _PART,
     "trimaran_settings.preflight": "opens the plugins as a starting node does",
     "trimaran_testing.sim": "the simulator replaces the node's clock, threads and disk, and checks its internal state",
-    "trimaran_cli.deployment.omissions": "reads whether the member is alone",
     "trimaran_host.closed_store": _FORMATS,
     "trimaran_host.counters": "must act in the very step in which the store commits",
     "trimaran_host.rollback": "reads the member's versions, which a policy may hide from the program",

@@ -13,6 +13,7 @@ Invariants, with that option:
 from __future__ import annotations
 
 import secrets
+import shlex
 import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
@@ -122,7 +123,12 @@ class BackupStart:
     def _how_to_restore(self) -> str:
         if _is_alone(self._config, self._plugins):
             return "move the directory away, and pass backup_restore in every process"
-        return "move the directory away, and run `trimaran snapshot restore`"
+        return f"move the directory away, and run {self._restore_command} (or `trimaran cluster restore`)"
+
+    @property
+    def _restore_command(self) -> str:
+        words = ["trimaran", "snapshot", "restore", self._options.url, "--data-dir", str(self._config.data_dir)]
+        return f"`{shlex.join(words)}`"
 
     async def prepare(self) -> NodeConfig:
         """Restore the backup if necessary, and return the node's configuration.
@@ -390,9 +396,9 @@ class BackupStart:
                 "restore it with `trimaran cluster restore`, or with `trimaran snapshot restore` into a new directory"
             )
         elif _is_alone(self._config, self._plugins):
-            remedy = "pass backup_restore, or restore it with `trimaran snapshot restore`"
+            remedy = f"pass backup_restore, or restore it with {self._restore_command}"
         elif self._facts.has_own_log:
-            remedy = "restore it with `trimaran snapshot restore`"
+            remedy = f"restore it with {self._restore_command}"
         else:
             remedy = "restore it with `trimaran snapshot restore --order`"
         raise ConfigError(

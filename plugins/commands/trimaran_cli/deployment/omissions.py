@@ -17,11 +17,10 @@ import tomlkit
 from trimaran.api.gotext import escaped
 from trimaran.failures import StartupError
 from trimaran.node import NodeConfig
-from trimaran.runtime.storage.repair_files import is_clustered
 from trimaran_backup.errors import ArchiveError
-from trimaran_backup.returning import Currency, currency_of
 from trimaran_cli.deployment.plan import CONFIG_FILE
 from trimaran_cli.deployment.seeding import Source
+from trimaran_host.shared.restore_check import is_behind_backup
 from trimaran_host.shared.run_directory import RunDirectory
 from trimaran_settings.config_file import CONFIG_DIR
 from trimaran_settings.plugin_files import listed, loader_for
@@ -101,7 +100,7 @@ def _require_current(path: Path, terms: Mapping[str, str]) -> None:
         return
     anyway = f"To copy it as it is, first run: {forget_command(path, [BACKUP])}"
     try:
-        is_behind = not is_clustered(path) and currency_of(path, url) is Currency.BEHIND
+        is_behind = is_behind_backup(path, url)
     except (ArchiveError, StartupError) as error:
         raise RestoreError(f"{path} cannot be compared with its backup ({error}). {anyway}") from error
     if is_behind:
