@@ -14,7 +14,7 @@ pytestmark = pytest.mark.anyio
 async def test_draining_a_backlog_sorts_it_only_a_few_times(end, monkeypatch):
     monkeypatch.setattr(oldest, "_LISTED_MIN", 16)
     async with clients(end, 3) as consumers:
-        await consumers[0].txn(success=[Put(end.key(f"q/{number}"), b"%d" % number) for number in range(100, 220)])
+        await consumers[0].txn(success=[Put(end.key(f"q/{number:019}"), b"%d" % number) for number in range(100, 220)])
         views = [each.namespace(end.key()) for each in consumers * 40]
         reads = [completed_reads(view, monkeypatch) for view in views]
         assert sorted([int(await view.queue("q").dequeue()) for view in views]) == list(range(100, 220))
@@ -33,6 +33,6 @@ async def test_values_leave_in_the_order_of_their_revisions_whatever_their_keys(
             if expected and random.random() < step / 200:
                 assert await random.choice(queues).dequeue(timeout_s=0) == expected.pop(next(iter(expected)))
             else:
-                expected.pop(key := f"q/{random.randrange(60)}", None)
+                expected.pop(key := f"q/{random.randrange(60):019}", None)
                 expected[key] = b"%d" % step
                 await client.put(key, expected[key])
