@@ -38,7 +38,7 @@ async def fill(url, value, revision, auth):
         await client.put("app/flag", value.encode())
         await client.put("app/service/1", recipes.Endpoint(value).encode())
         await client.put("app/election/1", value.encode())
-        await client.put("app/barrier" if value == "old" else "app/queue/1", b"job")
+        await client.put("app/barrier" if value == "old" else f"app/queue/{1:019}", b"job")
         while (await client.put("filler", b"")).revision < revision:
             pass
         if not auth:
