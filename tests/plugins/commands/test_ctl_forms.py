@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 import json
 import os
 import ssl
@@ -213,6 +214,22 @@ def test_certificate_flags_enable_tls(tmp_path: Path) -> None:
         assert trimaran(server, "endpoint", "health", *ours, bare).out.startswith(f"{server.address} is healthy")
     missing = trimaran(server, "get", "k", "--cacert", str(tmp_path / "nowhere"))
     assert (missing.code, "nowhere" in missing.err) == (128, True)
+
+
+@pytest.mark.parametrize(("flags", "limit"), [((), 2 << 20), (("--max-request-bytes", "3000000"), 3_000_000)])
+def test_put_reads_no_more_input_than_its_limit(server: Server, flags: tuple[str, ...], limit: int) -> None:
+    class Input(io.BytesIO):
+        read_bytes = 0
+
+        def read(self, size: int | None = -1) -> bytes:
+            data = super().read(size)
+            self.read_bytes += len(data)
+            return data
+
+    stdin = Input(bytes(4_000_000))
+    result = CliRunner().invoke(main, ["--endpoints", server.url, *flags, "put", "large"], input=stdin)
+    assert (result.exit_code, stdin.read_bytes) == (1, limit + 1)
+    assert f"larger than {limit} bytes" in result.stderr
 
 
 def test_binary_keys_and_values_round_trip(server: Server) -> None:
