@@ -11,6 +11,7 @@ run_directory.py     the files through which the host and its clients find each 
 participant.py       the loop that carries out the decisions
 notices.py           passes a host's warnings to its clients' logs
 settings.py          the settings, in a form that can be compared and sent
+profile_script.py    parses a client profile's shell script
 profile.py           reads a client profile, which is a location too
 other_folders.py     refuses folders that are mistaken for a store's directory
 plan.py              from the arguments of `open_store` to what a host needs

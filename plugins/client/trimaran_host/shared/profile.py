@@ -7,24 +7,19 @@ copied. Importing this module is quick.
 from __future__ import annotations
 
 import os
-import re
-import shlex
 from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
 import trimaran
+from trimaran_host.shared.profile_script import ENDPOINTS, sets_endpoints, variables_of
 from trimaran_support.locations import expand_home, path_mistake
 from trimaran_support.text import NotTextError, text_of
 
 SCHEME: Final = "profile://"
 FILE: Final = "env"
-_ENDPOINTS: Final = "ETCDCTL_ENDPOINTS"
 #: The argument of `connect` for each variable that names a file.
 _FILES: Final = {"ETCDCTL_CACERT": "ca_file", "ETCDCTL_CERT": "cert_file", "ETCDCTL_KEY": "key_file"}
-_ASSIGNMENT: Final = re.compile(rf"^[ \t]*(?:export[ \t]+)?({'|'.join([_ENDPOINTS, *_FILES])})=(.*)$", re.MULTILINE)
-#: The script sets this variable to its own folder.
-_OWN_FOLDER: Final = re.compile(r"^\$(trimaran_profile|\{trimaran_profile\})/")
 
 
 class Profile(NamedTuple):
@@ -44,7 +39,7 @@ def read_profile(location: str) -> Profile:
     if file.parent.name == FILE and os.path.isfile(file.parent):
         raise trimaran.ConfigError(f"{SCHEME} takes a profile's folder: remove /{FILE} from its end")
     try:
-        values = {name: _value(file, name, rest) for name, rest in _assignments(file).items()}
+        values = variables_of(file, _text(file))
     except NotTextError as error:
         raise trimaran.ConfigError(f"{file}:{error.line} {error}") from error
     except (OSError, UnicodeError) as error:
@@ -57,29 +52,17 @@ def read_profile(location: str) -> Profile:
         raise trimaran.ConfigError(
             f"{file} names {missing[0]}, which is missing, or which this user cannot read: copy the whole folder"
         )
-    if not (endpoints := [each.strip() for each in values.get(_ENDPOINTS, "").split(",") if each.strip()]):
-        raise trimaran.ConfigError(f"{file} is not a client profile: it does not set {_ENDPOINTS}")
+    if not (endpoints := [each.strip() for each in values.get(ENDPOINTS, "").split(",") if each.strip()]):
+        raise trimaran.ConfigError(f"{file} is not a client profile: it does not set {ENDPOINTS}")
     # As in etcdctl, certificates imply TLS.
     return Profile([f"https://{each}" if files and "://" not in each else each for each in endpoints], files)
 
 
 def is_profile(folder: Path) -> bool:
     with suppress(OSError, NotTextError):
-        return (folder / FILE).is_file() and _ENDPOINTS in _assignments(folder / FILE)
+        return (folder / FILE).is_file() and sets_endpoints(_text(folder / FILE))
     return False
 
 
-def _assignments(file: Path) -> dict[str, str]:
-    """The rest of the line for each variable. As in the shell, the last assignment counts."""
-    text = text_of(file.read_bytes()).replace("\r", "\n")
-    return dict(_ASSIGNMENT.findall(text))
-
-
-def _value(file: Path, name: str, rest: str) -> str:
-    with suppress(ValueError):  # an unclosed quote, or several words
-        [word] = shlex.split(rest, comments=True) or [""]
-        if not re.search("[$`]", value := _OWN_FOLDER.sub("", word)):
-            return expand_home(value)
-    raise trimaran.ConfigError(
-        f"{file} is parsed, not run, so {name} must have a plain value, without variables or commands"
-    )
+def _text(file: Path) -> str:
+    return text_of(file.read_bytes()).replace("\r\n", "\n").replace("\r", "\n")

@@ -14,6 +14,15 @@ from trimaran_host.shared.profile import read_profile
 
 ENDPOINTS = ["https://db1:2379", "https://[::1]:2379"]
 FILES = {"ca_file": "ca.crt", "cert_file": "shop.crt", "key_file": "shop.key"}
+HARMLESS = """
+export ETCDCTL_API=3  # don't set ETCDCTL_USER
+export ETCDCTL_USER=
+export ETCDCTL_CERT ETCDCTL_KEY
+alias t='trimaran --endpoints "$ETCDCTL_ENDPOINTS"'
+show() {
+  echo "using ${ETCDCTL_ENDPOINTS} # if set"; find . -name done
+}
+"""
 
 
 @pytest.fixture
@@ -35,8 +44,9 @@ def env(tmp_path, monkeypatch):
         lambda text: text.replace("export ", "  ").replace("$trimaran_profile/", "${trimaran_profile}/").encode(),
         lambda text: text.replace("https://", " ").replace('ca.crt"', 'ca.crt"  # ours').encode(),
         lambda text: f"export ETCDCTL_ENDPOINTS=old\n{text}# export ETCDCTL_ENDPOINTS=later\ntouch was-run\n".encode(),
+        lambda text: (HARMLESS + text + HARMLESS).encode(),
     ],
-    ids=["unchanged", "from Windows", "without export", "without schemes", "with other lines"],
+    ids=["unchanged", "from Windows", "without export", "without schemes", "with other lines", "with harmless lines"],
 )
 def test_copied_profile_is_parsed_and_never_run(env, saved):
     env.write_bytes(saved(env.read_text()))
@@ -55,12 +65,27 @@ def test_copied_profile_is_parsed_and_never_run(env, saved):
         ("export ETCDCTL_KEY='unclosed", "must have a plain value"),
         ("export ETCDCTL_KEY=/missing.key", "names /missing.key, which is missing"),
         ("export ETCDCTL_ENDPOINTS=", "does not set ETCDCTL_ENDPOINTS"),
+        ("unset ETCDCTL_ENDPOINTS", "does not set ETCDCTL_ENDPOINTS"),
+        ("export ETCDCTL_USER=root:secret", "env:12: .*ETCDCTL_USER would apply only in a shell"),
+        ("read -s ETCDCTL_PASSWORD", "env:12: .*ETCDCTL_PASSWORD"),
+        ("export A=1 ETCDCTL_ENDPOINTS=other", "env:12: .*on a line of its own"),
+        ("ETCDCTL_ENDPOINTS+=,other", "env:12: .*on a line of its own"),
+        (': "${ETCDCTL_CERT:=other}"', "env:12: .*on a line of its own"),
+        ("test -f x && unset ETCDCTL_CERT", "env:12: .*on a line of its own"),
+        ("if false; then\nexport ETCDCTL_ENDPOINTS=other\nfi", "env:13: .*cannot skip it"),
+        ("staging() {\nexport ETCDCTL_ENDPOINTS=other\n}", "env:13: .*cannot skip it"),
+        ("false &&\nexport ETCDCTL_ENDPOINTS=other", "env:13: .*cannot skip it"),
+        ("true && return\nexport ETCDCTL_ENDPOINTS=other", "env:13: .*cannot skip it"),
+        ("cat <<END\nexport ETCDCTL_ENDPOINTS=other\nEND", "env:13: .*cannot skip it"),
+        ("test -f local && . ./local", "env:12: .*other settings"),
+        ("trimaran_profile=/other", "env:12: .*its own folder"),
     ],
 )
 def test_mistake_in_a_profile_is_named(env, line, message):
     env.write_text(env.read_text() + line)
-    with pytest.raises(ConfigError, match=message):
+    with pytest.raises(ConfigError, match=message) as refused:
         open_store("profile://my shop")
+    assert "root:secret" not in str(refused.value)
 
 
 @pytest.mark.parametrize(
