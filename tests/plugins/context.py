@@ -26,6 +26,8 @@ class Store(set):
 
 
 class Context:
+    follows_stored_roles = False
+
     def __init__(self, plugin, **options):
         self.options = make_options(plugin, options)
         self.log, self.store = KeptLog(), Store()

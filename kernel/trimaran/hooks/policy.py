@@ -83,11 +83,15 @@ class StoreView(Protocol):
 
 
 class PolicyContext(Protocol):
-    """What the member offers to a plugin. `options` is the plugin's own table, as an `options_type` object."""
+    """What the member offers to a plugin. `options` is the plugin's own table, as an `options_type` object.
+
+    An authorizer `follows_stored_roles` if it comes after `rbac`, so that it cannot deny what those roles allow.
+    """
 
     options: Any
     log: Logger
     store: StoreView
+    follows_stored_roles: bool
 
     def now(self) -> float:
         """A monotonic clock, in seconds."""

@@ -31,8 +31,6 @@ _LIMITS: Final[dict[str, tuple[type[ApiError], str]]] = {
 
 
 def open_limits(context: PolicyContext) -> AdmissionCheck:
-    for warning in context.options.warnings():
-        context.log.warning("limit_suspicious", reason=warning)
     limits = _Limits(context)
     context.add_metrics(limits.metrics)
     return AdmissionCheck(limits.admit, inline=True, every_request=limits.limits_callers, finished=limits.finished)

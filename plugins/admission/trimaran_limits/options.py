@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
 from trimaran.api.quantities import parse_integer
+from trimaran_support.literals import require_literal
 from trimaran_support.tables import table
 
 #: Keys may be this long even where values must be shorter. It is PATH_MAX, so it fits any key that is a name.
@@ -47,6 +48,7 @@ class LimitsOptions:
         limit_embedded: whether the rate and `max_leases` also apply to the program that embeds the member.
         prefixes: a table with `max_keys`, `max_key_bytes` and `max_value_bytes` for each key prefix.
         max_leases: how many leases each user, and each host of anonymous callers, may hold through this member.
+        literal: the users and prefixes that look like patterns, but are meant as written.
     """
 
     requests_per_second: float = math.inf
@@ -55,11 +57,16 @@ class LimitsOptions:
     limit_embedded: bool = False
     prefixes: Mapping[str, Mapping[str, Any]] = field(default_factory=dict)
     max_leases: int | None = None
+    literal: Sequence[str] = ()
 
     def __post_init__(self) -> None:
         default, users, prefixes = self.default_limits(), self.user_limits(), self.prefix_limits()
         if default == CallerLimits() and not users and not prefixes:
             raise ValueError("no limit is set: set requests_per_second, max_leases, users or prefixes")
+        if "" in self.users:
+            raise ValueError('user "" matches nobody: set the limits for all callers outside the table users')
+        require_literal("user", self.users, self.literal)
+        require_literal("prefix", self.prefixes, self.literal)
 
     def default_limits(self) -> CallerLimits:
         return _caller_limits({name: getattr(self, name) for name in _USER_OPTIONS}, "limits", CallerLimits())
@@ -76,15 +83,6 @@ class LimitsOptions:
             prefix.encode(): _prefix_limits(prefix, values)
             for prefix, values in _entries(self.prefixes, "prefixes", "prefix", PrefixLimits._fields)
         }
-
-    def warnings(self) -> Iterator[str]:
-        """Describes the entries that are valid, but probably limit nothing."""
-        for name in self.users:
-            if not name or "*" in name:
-                yield f'user "{name}" is not a wildcard: set the limits for all callers outside the table users'
-        for prefix in self.prefixes:
-            if "*" in prefix:
-                yield f'prefix "{prefix}" is taken literally, because there are no wildcards: list each prefix'
 
 
 def _entries(value: object, option: str, noun: str, known: Collection[str]) -> Iterator[tuple[str, Mapping[str, Any]]]:

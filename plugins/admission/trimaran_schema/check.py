@@ -26,8 +26,13 @@ def open_schema(context: PolicyContext) -> AdmissionCheck:
     names, texts = _load(options)
     prefixes = PrefixTable({prefix.encode(): names.get(prefix) for prefix in options.prefixes})
     workers = Workers(texts, options.cpu_limit_s, options.memory_limit_bytes)
+    try:
+        warnings = [*_review(texts), *workers.warnings]  # only now are the texts known to be JSON
+    except ValueError:
+        workers.close()
+        raise
     context.on_close(workers.close)
-    for warning in (*_warnings(options, texts), *workers.warnings):
+    for warning in warnings:
         context.log.warning("schema_suspicious", reason=warning)
 
     def admit(request: Request) -> str | None:
@@ -53,12 +58,13 @@ def _load(options: SchemaOptions) -> tuple[dict[str, str], dict[str, str]]:
     return by_prefix, {name: text for text, name in by_text.items()}
 
 
-def _warnings(options: SchemaOptions, texts: Mapping[str, str]) -> Iterator[str]:
-    for prefix in options.prefixes:
-        if "*" in prefix:
-            yield f'prefix "{prefix}" is taken literally, because there are no wildcards: list each prefix'
+def _review(texts: Mapping[str, str]) -> Iterator[str]:
+    """Yield the warnings about valid schemas. Raises ValueError for a misspelled keyword."""
     for name, text in texts.items():
-        yield from (f"{name} {warning}" for warning in keywords.warnings(json.loads(text)))
+        schema = json.loads(text)
+        for error in keywords.misspellings(schema):
+            raise ValueError(f"{name} {error}")
+        yield from (f"{name} {warning}" for warning in keywords.warnings(schema))
 
 
 def _schema_text(prefix: str, schema: str | Path | Mapping[str, Any]) -> str:

@@ -6,6 +6,7 @@ Source: the vocabularies of drafts 4, 6, 7, 2019-09 and 2020-12. Each says that 
 from __future__ import annotations
 
 import difflib
+import re
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
@@ -31,6 +32,32 @@ _INERT: Final = _words(
     "description examples id readOnly title writeOnly"
 )
 KEYWORDS: Final = _WITH_SCHEMAS | _WITH_NAMED_SCHEMAS | _ASSERTIONS | _INERT
+#: If one of these is misspelled, the schema accepts values that its author meant to reject.
+_RESTRICTING: Final = KEYWORDS - _INERT - _words("contentEncoding contentMediaType contentSchema")
+_BY_LETTERS: Final = {keyword.lower().removeprefix("$"): keyword for keyword in sorted(KEYWORDS)}
+#: Ordinary words, such as "note", are close to keywords that are shorter than this.
+_NEAR_LETTERS_MIN: Final = 4
+
+
+def misspellings(schema: Any) -> Iterator[str]:
+    """Describe the near misses of keywords that restrict values. Each is worded to follow "the schema"."""
+    for place, keyword in _unknown_keywords(schema, ""):
+        if (meant := _meant(keyword)) in _RESTRICTING:
+            yield f'{_unknown(place, keyword)}: write "{meant}", or "x-{keyword}" if it is an annotation'
+
+
+def _meant(keyword: str) -> str | None:
+    letters = re.sub(r"[\W_]", "", keyword.lower())
+    for known, meant in _BY_LETTERS.items():
+        if sorted(known) == sorted(letters):  # in a short word, swapped letters are too large a part to be near
+            return meant
+    candidates = [known for known in _BY_LETTERS if len(known) >= _NEAR_LETTERS_MIN]
+    close = difflib.get_close_matches(letters, candidates, n=1, cutoff=0.82)
+    return _BY_LETTERS[close[0]] if close else None
+
+
+def _unknown(place: str, keyword: str) -> str:
+    return f'has the unknown keyword "{keyword}"{f" at {place}" if place else ""}'
 
 
 def warnings(schema: Any) -> Iterator[str]:
@@ -39,7 +66,7 @@ def warnings(schema: Any) -> Iterator[str]:
         yield 'accepts any JSON value, because it has no keyword such as "type" or "properties"'
         return
     for place, keyword in _unknown_keywords(schema, ""):
-        yield f'has the unknown keyword "{keyword}"{f" at {place}" if place else ""}, which is ignored{hint(keyword)}'
+        yield f"{_unknown(place, keyword)}, which is ignored{hint(keyword)}"
 
 
 def hint(keyword: str) -> str:

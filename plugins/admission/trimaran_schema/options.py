@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final, Literal
 
 from trimaran_schema.keywords import KEYWORDS, hint
+from trimaran_support.literals import require_literal
 from trimaran_support.tables import table
 
 #: An idle validator process has 8 MiB of data.
@@ -24,14 +25,17 @@ class SchemaOptions:
         cpu_limit_s: a request is rejected if validating its values takes more CPU time than this.
         memory_limit_bytes: on Linux, a request is rejected if its validator process needs more memory than this.
             Defaults to 128 MiB, or 200 times the size of the value if that is more.
+        literal: the prefixes that look like patterns, but are meant as written.
     """
 
     prefixes: Mapping[str, Path | Literal["true"] | Any] = field(default_factory=dict)
     cpu_limit_s: float = 1.0
     memory_limit_bytes: int | None = None
+    literal: Sequence[str] = ()
 
     def __post_init__(self) -> None:
         table(self.prefixes, "prefixes")
+        require_literal("prefix", self.prefixes, self.literal)
         if not self.schemas():
             raise ValueError('no schema is set: write prefixes = { "app/" = "app.schema.json" }')
         for prefix, schema in self.schemas().items():

@@ -1,54 +1,58 @@
 """Finds the parts of a valid policy that probably do not do what their author meant. Pure.
 
-They are warnings, not errors, because each has a literal meaning: a key or a name may contain any character.
+A mistake that keeps a deny rule from applying is an error. Any other one only grants less, and is a warning.
 """
 
 from __future__ import annotations
 
-import re
-import unicodedata
 from collections.abc import Iterator, Sequence
-from typing import Final
 
 from trimaran_policy.roles import Role, Rule, quoted
+from trimaran_support.literals import mistake_in
 
-#: The syntax of globs, regular expressions, and placeholders such as ${user}.
-_PATTERN: Final = re.compile(r"[*?]|^\^|\{[^{}]*\}")
-#: Invisible characters that are neither spaces nor format characters: a joiner, fillers and the blank Braille pattern.
-_BLANKS: Final = "\u034f\u115f\u1160\u2800\u3164\uffa0"
+
+def check_denials(roles: Sequence[Role], *, follows_stored_roles: bool) -> None:
+    """Raise ValueError if a deny rule cannot apply."""
+    for role in filter(_denies, roles):
+        where = f"role {quoted(role.name)}"
+        if follows_stored_roles:
+            raise ValueError(
+                f"{where} has a deny rule, which cannot override the stored roles: list policy first in --authorization"
+            )
+        for text, mistake in (*_name_mistakes(role), *_rule_mistakes(role, role.deny), *_directories(role)):
+            raise ValueError(f"{where}: {mistake}. If it is meant as written, give the role literal = [{quoted(text)}]")
 
 
 def warnings(roles: Sequence[Role]) -> Iterator[str]:
     for role in roles:
-        yield from (f"role {quoted(role.name)}: {warning}" for warning in _role_warnings(role))
+        where = f"role {quoted(role.name)}"
+        if not (role.users or role.groups or role.classes):
+            yield f"{where}: nobody has this role: set users, groups, authenticated, anonymous or embedded"
+        for _, mistake in (*_name_mistakes(role), *_rule_mistakes(role, role.allow)):
+            yield f"{where}: {mistake}"
 
 
-def _role_warnings(role: Role) -> Iterator[str]:
-    if not (role.users or role.groups or role.classes):
-        yield "nobody has this role: set users, groups, authenticated, anonymous or embedded"
+def _denies(role: Role) -> bool:
+    return bool(role.deny) or role.denies_admin
+
+
+def _name_mistakes(role: Role) -> Iterator[tuple[str, str]]:
+    """Each suspicious name, with its description. The next two functions do the same for keys."""
     for name in (*role.users, *role.groups):
-        if "*" in name:
-            yield f"{quoted(name)} matches only that exact name, because there are no wildcards: list each name"
-        elif name != name.strip():
-            yield f"{quoted(name)} begins or ends with a space: write {quoted(name.strip())}"
-        elif stray := _stray_character(name):
-            yield f"{quoted(name)} {stray}"
-    for rule in (*role.allow, *role.deny):
-        if _PATTERN.search(rule.start.decode()):
-            yield f"{rule.text} is taken literally, because there are no wildcards: write a rule for each prefix"
-        if stray := _stray_character(rule.start.decode()):
-            yield f"{rule.text} {stray}"
-    for rule in filter(_names_a_directory, role.deny):
-        yield f"{rule.text} does not cover the keys under it: write prefix instead of key"
+        if name not in role.literal and (mistake := mistake_in(name)):
+            yield name, f"{quoted(name)} {mistake}"
 
 
-def _stray_character(text: str) -> str | None:
-    """Advice about a space or an invisible character at either end, as pasted text may have."""
-    for side, char in (("begins", text[:1]), ("ends", text[-1:])):
-        if char and (char.isspace() or unicodedata.category(char) == "Cf" or char in _BLANKS):
-            return f"{side} with U+{ord(char):04X} {unicodedata.name(char, 'CONTROL')}, which is taken literally: remove it"
-    return None
+def _rule_mistakes(role: Role, rules: Sequence[Rule]) -> Iterator[tuple[str, str]]:
+    for rule in rules:
+        key = rule.start.decode()
+        if key not in role.literal and (mistake := mistake_in(key)):
+            yield key, f"{rule.text} {mistake}"
 
 
-def _names_a_directory(rule: Rule) -> bool:
-    return rule.start.endswith(b"/") and rule.end == rule.start + b"\0"
+def _directories(role: Role) -> Iterator[tuple[str, str]]:
+    for rule in role.deny:
+        key = rule.start.decode()
+        is_one_key = rule.end == rule.start + b"\0"
+        if key not in role.literal and is_one_key and key.endswith("/"):
+            yield key, f"{rule.text} does not cover the keys under it: write prefix instead of key"

@@ -14,7 +14,7 @@ from trimaran_support.text import NotTextError, invisible_note, text_of
 
 #: The role keys that bind a whole class of callers.
 CLASSES: Final = ("authenticated", "anonymous", "embedded")
-_ROLE_KEYS: Final = ("users", "groups", *CLASSES, "admin", "allow", "deny")
+_ROLE_KEYS: Final = ("users", "groups", *CLASSES, "admin", "allow", "deny", "literal")
 _ACCESS: Final = ("read", "write", "readwrite")
 
 
@@ -39,6 +39,8 @@ class Role(NamedTuple):
     allow: list[Rule]
     deny: list[Rule]
     denies_admin: bool
+    #: The names, keys and prefixes that look like mistakes, but are meant as written.
+    literal: list[str]
 
 
 def parse(content: bytes) -> list[Role]:
@@ -76,8 +78,9 @@ def digest(roles: Sequence[Role]) -> str:
 def _role(name: str, value: object) -> Role:
     where = f"role {quoted(name)}"
     values = table(value, where, _ROLE_KEYS)
-    allow, _ = _rules(values, "allow", where)
-    deny, denies_admin = _rules(values, "deny", where)
+    literal = _names(values, "literal", where)
+    allow, _ = _rules(values, "allow", where, literal)
+    deny, denies_admin = _rules(values, "deny", where, literal)
     return Role(
         name,
         _names(values, "users", where),
@@ -87,6 +90,7 @@ def _role(name: str, value: object) -> Role:
         allow,
         deny,
         denies_admin,
+        literal,
     )
 
 
@@ -94,7 +98,7 @@ def _names(values: Mapping[str, Any], key: str, where: str) -> list[str]:
     names = values.get(key, [])
     if not isinstance(names, list) or not all(isinstance(name, str) and name for name in names):
         raise ValueError(f'{key} of {where} must be a list of names, such as ["a", "b"]')
-    if "*" in names:
+    if "*" in names and key != "literal":
         raise ValueError(f'{key} of {where} contains "*", but there are no wildcards: use authenticated = true')
     return names
 
@@ -106,7 +110,7 @@ def _flag(values: Mapping[str, Any], key: str, where: str) -> bool:
     return flag
 
 
-def _rules(values: Mapping[str, Any], effect: str, where: str) -> tuple[list[Rule], bool]:
+def _rules(values: Mapping[str, Any], effect: str, where: str, literal: Sequence[str]) -> tuple[list[Rule], bool]:
     """The rules on keys, and whether there is a rule on admin calls."""
     rules = values.get(effect, [])
     if not isinstance(rules, list) or not all(isinstance(rule, dict) for rule in rules):
@@ -117,7 +121,7 @@ def _rules(values: Mapping[str, Any], effect: str, where: str) -> tuple[list[Rul
         if "admin" in rule:
             _check_admin_rule(rule, effect, place)
         else:
-            on_keys.append(_rule(rule, effect, place))
+            on_keys.append(_rule(rule, effect, place, literal))
     return on_keys, len(on_keys) < len(rules)
 
 
@@ -128,7 +132,7 @@ def _check_admin_rule(rule: Mapping[str, Any], effect: str, where: str) -> None:
         raise ValueError(f"{where} must be exactly {{ admin = true }}: deny keys in a separate rule")
 
 
-def _rule(value: object, effect: str, where: str) -> Rule:
+def _rule(value: object, effect: str, where: str, literal: Sequence[str]) -> Rule:
     values = table(value, where, ("prefix", "key", "access", "admin"))
     if ("prefix" in values) == ("key" in values):
         raise ValueError(f"{where} must have either prefix or key")
@@ -136,7 +140,7 @@ def _rule(value: object, effect: str, where: str) -> Rule:
     text, access = values[kind], values.get("access")
     if not isinstance(text, str) or (kind == "key" and not text):
         raise ValueError(f"{kind} of {where} must be a {'non-empty ' if kind == 'key' else ''}string")
-    if kind == "prefix" and text.endswith("*"):
+    if kind == "prefix" and text.endswith("*") and text not in literal:
         raise ValueError(f'prefix of {where} ends in "*", but there are no wildcards: write {quoted(text.rstrip("*"))}')
     if access not in _ACCESS:
         raise ValueError(f'access of {where} must be "read", "write" or "readwrite"')

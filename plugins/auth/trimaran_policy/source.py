@@ -11,7 +11,7 @@ from functools import partial
 from pathlib import Path
 
 from trimaran.hooks.policy import Action, Decision, Family, PolicyContext, Principal, counter, gauge
-from trimaran_policy.lint import warnings
+from trimaran_policy.lint import check_denials, warnings
 from trimaran_policy.policy import Policy
 from trimaran_policy.roles import parse
 
@@ -89,6 +89,7 @@ class PolicyFile:
             raise ValueError(f"cannot read the policy file {self._path}: {content}")  # noqa: TRY004 - an I/O error
         try:
             roles = parse(content)
+            check_denials(roles, follows_stored_roles=self._context.follows_stored_roles)
         except ValueError as error:
             raise ValueError(f"policy file {self._path}: {error}") from error
         for warning in warnings(roles):

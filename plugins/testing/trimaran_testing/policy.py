@@ -127,6 +127,7 @@ class _Context:
         self.options = options
         self.log: Logger = KeptLog()
         self.store: StoreView = _EmptyStore()
+        self.follows_stored_roles = False
         self.changed = threading.Event()
         self._closing = closing
         self._jobs: list[tuple[float, Callable[[], None]]] = []

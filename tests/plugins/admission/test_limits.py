@@ -263,15 +263,20 @@ def test_a_name_split_at_a_dot_is_refused_with_a_flag_that_works(table, name, li
     assert getattr(from_flags(advice.replace("...", f"{limit} = 1")).options, table) == {name: {limit: 1}}
 
 
-def test_wildcards_are_loaded_with_a_warning():
-    context = limits(
-        users={"*": {"max_leases": 1}, "a": {"max_leases": 1}},
-        prefixes={"a/*": {"max_keys": 1}, "a/": {"max_keys": 1}},
-    )
-    assert [line["reason"].split(" is ")[0] for line in context.logged("limit_suspicious")] == [
-        'user "*"',
-        'prefix "a/*"',
-    ]
+@pytest.mark.parametrize(
+    ("table", "name", "limit"),
+    [
+        ("users", "*", "max_leases"),
+        ("users", "ann ", "max_leases"),
+        ("prefixes", "tenants/*/", "max_keys"),
+        ("prefixes", "tenants/{id}/", "max_keys"),
+    ],
+)
+def test_limit_that_cannot_apply_is_refused_unless_it_is_literal(table, name, limit):
+    options = {table: {name: {limit: 1}}}
+    with pytest.raises(PluginError, match="is taken literally"):
+        limits(**options)
+    limits(**options, literal=[name])
 
 
 def test_reads_count_towards_the_rate():

@@ -219,12 +219,37 @@ def test_a_prefix_split_at_a_dot_is_refused_with_a_flag_that_works():
 
 
 @pytest.mark.parametrize(
+    ("keyword", "meant"),
+    [
+        ("requird", "required"),
+        ("tpye", "type"),
+        ("max_length", "maxLength"),
+        ("ref", "$ref"),
+        ("propertys", "properties"),
+    ],
+)
+def test_misspelled_keyword_that_restricts_values_is_refused(keyword, meant):
+    schema = {"type": "array", "items": {keyword: 1}}
+    with pytest.raises(ValueError, match=re.escape(f'"{keyword}" at /items: write "{meant}"')):
+        Context(trimaran_admission(), prefixes={"a/": schema})
+
+
+def test_prefix_with_a_wildcard_is_refused_unless_it_is_literal():
+    prefixes = {"a/*/": {"type": "object"}}
+    with pytest.raises(PluginError, match="there are no wildcards"):
+        Context(trimaran_admission(), prefixes=prefixes)
+    with Context(trimaran_admission(), prefixes=prefixes, literal=["a/*/"]) as context:
+        assert "does not match" in context.opened.admit(putting(b"a/*/k", value=b"[]"))
+
+
+@pytest.mark.parametrize(
     ("prefix", "schema", "warning"),
     [
-        ("a/*", {"type": "object"}, "there are no wildcards"),
         ("a/", {"name": "web", "port": 80}, "accepts any JSON value"),
         ("a/", {"title": "Port", "$defs": {"port": {"type": "integer"}}}, "accepts any JSON value"),
-        ("a/", {"type": "object", "requried": ["a"]}, '"requried", which is ignored: did you mean "required"?'),
+        ("a/", {"type": "object", "discriminator": "x"}, '"discriminator", which is ignored'),
+        ("a/", {"type": "object", "example": "x"}, '"example", which is ignored'),
+        ("a/", {"type": "object", "note": "x"}, '"note", which is ignored'),
         ("a/", {"allOf": [{"properties": {"a": {"max": 1}}}]}, '"max" at /allOf/0/properties/a,'),
         ("a/", {"format": "ip4"}, "has a format that is not checked"),
     ],

@@ -12,6 +12,7 @@ from tests.plugins.context import Context, lines_run, user
 from trimaran.api.errors import PermissionDenied
 from trimaran.api.keyrange import KeyRange, prefix_end
 from trimaran.api.spans import Spans
+from trimaran.hooks.loader import PluginError
 from trimaran.hooks.policy import Action, Principal, Verb, allow, deny
 from trimaran_policy import trimaran_authorizer
 from trimaran_policy.policy import CACHED_USERS_MAX, Policy
@@ -212,16 +213,10 @@ def test_mistakes_are_reported(content, message):
 @pytest.mark.parametrize(
     ("role", "warning"),
     [
-        ('users = ["a"]\ndeny = [{ key = "a/*", access = "read" }]', 'deny read on key "a/*" is taken literally'),
-        ('users = ["a"]\ndeny = [{ prefix = "a/*/b/", access = "read" }]', "there are no wildcards"),
-        ('users = ["a"]\ndeny = [{ prefix = "^a/", access = "read" }]', "there are no wildcards"),
         ('users = ["a"]\nallow = [{ prefix = "home/${user}/", access = "read" }]', "there are no wildcards"),
-        ('users = ["a"]\ndeny = [{ key = "a/", access = "read" }]', "write prefix instead of key"),
-        ('groups = ["temp-*"]', '"temp-*" matches only that exact name'),
-        ('users = ["a "]', 'write "a"'),
+        ('groups = ["temp-*"]', '"temp-*" is taken literally'),
+        ('users = ["a "]', "ends with U+0020 SPACE"),
         ('users = ["a\\u200b"]', "ends with U+200B ZERO WIDTH SPACE"),
-        ('users = ["a"]\ndeny = [{ prefix = "a/\\u00a0", access = "read" }]', "ends with U+00A0 NO-BREAK SPACE"),
-        ('users = ["a"]\ndeny = [{ prefix = "\\ufeffa/", access = "read" }]', "begins with U+FEFF"),
         ('users = ["a"]\nallow = [{ key = "a\\t", access = "read" }]', "ends with U+0009"),
         ("deny = [{ admin = true }]", "nobody has this role"),
     ],
@@ -231,6 +226,43 @@ def test_a_rule_that_probably_matches_nothing_is_loaded_with_a_warning(role, war
     [logged] = Context(trimaran_authorizer(), file=tmp_path / "policy.toml").logged("policy_rule_suspicious")
     assert logged["reason"].startswith('role "odd": ')
     assert warning in logged["reason"]
+
+
+@pytest.mark.parametrize(
+    ("user_name", "rule", "error"),
+    [
+        ("a", 'key = "a/*"', 'deny read on key "a/*" is taken literally'),
+        ("a", 'prefix = "a/*/b/"', "there are no wildcards"),
+        ("a", 'prefix = "^a/"', "there are no wildcards"),
+        ("a", 'key = "a/"', "write prefix instead of key"),
+        ("a", 'prefix = "a/\\u00a0"', "ends with U+00A0 NO-BREAK SPACE"),
+        ("a", 'prefix = "\\ufeffa/"', "begins with U+FEFF"),
+        ("temp-*", 'prefix = "a/"', '"temp-*" is taken literally'),
+    ],
+)
+def test_a_deny_rule_that_cannot_apply_is_refused_unless_it_is_literal(user_name, rule, error, tmp_path):
+    text = f'[roles.odd]\nusers = ["{user_name}"]\ndeny = [{{ {rule}, access = "read" }}]\n'
+    (file := tmp_path / "policy.toml").write_text(text)
+    with pytest.raises(ValueError, match=re.escape(error)) as refused:
+        Context(trimaran_authorizer(), file=file)
+    file.write_text(text + str(refused.value).partition("give the role ")[2])
+    assert not Context(trimaran_authorizer(), file=file).logged("policy_rule_suspicious")
+
+
+def test_a_reload_with_a_deny_rule_that_cannot_apply_keeps_the_last_policy(file):
+    context = Context(trimaran_authorizer(), file=file)
+    file.write_text('[roles.r]\nusers = ["bob"]\ndeny = [{ prefix = "a/*/b/", access = "read" }]')
+    assert after_polls(context) == ["alice"]
+    assert context.logged("policy_reload_failed")
+
+
+def test_a_deny_rule_after_the_stored_roles_is_refused(file):
+    settings = {"storage": "memory", "policy_file": file}
+    trimaran.open_node_blocking(authorization="rbac,policy", **settings).close()
+    file.write_text('[roles.r]\nusers = ["bob"]\ndeny = [{ prefix = "a/", access = "read" }]')
+    trimaran.open_node_blocking(authorization="policy,rbac", **settings).close()
+    with pytest.raises(PluginError, match="list policy first"):
+        trimaran.open_node_blocking(authorization="rbac,policy", **settings)
 
 
 def test_the_digest_depends_on_the_rules_and_not_on_how_they_are_written():

@@ -110,7 +110,8 @@ class Policies:
         self.enforces = list(config.authorization) != [RBAC]
         opened = partial(self._opened, config, plugins)
         try:
-            self._links = [Link(*each) for each in opened(AUTHORIZER, config.authorization, Authorizer)]
+            for each in opened(AUTHORIZER, config.authorization, Authorizer):
+                self._links.append(Link(*each))  # one at a time, for the context of the next
         except PluginError as error:
             if self.enforces:
                 raise
@@ -139,8 +140,9 @@ class Policies:
                 plugin: Any = plugins.load(kind, each) if isinstance(each, str) else each
                 name = plugin.name
                 options = make_options(plugin, config.plugin_options.get(f"{kind.name}.{name}", {}))
+                follows_stored_roles = kind is AUTHORIZER and any(link.stored_roles for link in self._links)
                 try:
-                    given = plugin.open(_Context(self, name, options))
+                    given = plugin.open(_Context(self, name, options, follows_stored_roles=follows_stored_roles))
                 except Exception as error:
                     raise PluginError(f"{kind.name} plugin {name!r} cannot be opened: {error}") from error
             result = given if isinstance(given, settings) else settings(given)
@@ -327,8 +329,9 @@ _OBSERVER_METRICS: Final = (
 class _Context:
     """Implements hooks.policy.PolicyContext."""
 
-    def __init__(self, policies: Policies, name: str, options: Any) -> None:
+    def __init__(self, policies: Policies, name: str, options: Any, *, follows_stored_roles: bool) -> None:
         self.options = options
+        self.follows_stored_roles = follows_stored_roles
         self.now = policies.system.monotonic
         self.log = policies.log
         self.store: StoreView = policies.store
