@@ -40,8 +40,7 @@ def _show(plugin_options: Mapping[str, Mapping[str, Any]], form: str, **flags: A
     """Print every setting that `trimaran serve` would use with these flags, and where it comes from.
 
     Accepts the same flags, variables and file as `trimaran serve`, and reports the same errors, except those that only
-    show when stores, ports and observers are opened. Also fails for invalid plugin options that `trimaran serve` only
-    warns about. Secrets are hidden.
+    show when stores, ports and observers are opened. Secrets are hidden.
     """
     ctx = click.get_current_context()
     node, _, report = checked_settings(ctx, plugin_options, flags)
@@ -49,8 +48,6 @@ def _show(plugin_options: Mapping[str, Mapping[str, Any]], form: str, **flags: A
         click.echo(f"ignored: {line}", err=True)
     for line in report.doubtful:
         click.echo(f"warning: {line}", err=True)
-    if report.invalid:
-        raise click.ClickException("\n".join(report.invalid))
     try:
         trio.run(check_plugins, node, Plugins(), _Warnings())
     except StartupError as error:

@@ -53,6 +53,8 @@ _OF_NEW_MEMBER = {
 }
 #: The minimum similarity of a misspelled name to a correct one.
 _NEAR = 0.8
+#: Kubernetes sets such variables for each Service, so one named trimaran causes TRIMARAN_SERVICE_HOST.
+_OF_KUBERNETES = re.compile(r"_SERVICE_HOST$|_PORT($|_)")
 _FLAG_IN_TEXT = re.compile(r"--([a-z][a-z0-9-]*[a-z0-9])")
 
 
@@ -382,7 +384,11 @@ def _needs_member(ctx: click.Context) -> bool:
 
 
 def refuse_variables(ctx: click.Context) -> None:
-    """Raise for an ETCD_ variable that trimaran neither supports nor can ignore."""
+    """Raise for a misspelled TRIMARAN_ variable, and for an ETCD_ one that trimaran neither supports nor can ignore."""
+    own = {variable(OWN_PREFIX, setting) for setting in _known_settings(ctx)} | {SOCKET_VARIABLE, *fallbacks.VARIABLES}
+    for name in _variable_names(OWN_PREFIX):
+        if name not in own and os.environ[name]:
+            _refuse_misspelled(name, own)
     file: ConfigFile | None = ctx.meta.get(_FILE)
     if file is not None and file.is_etcds:
         return  # etcd ignores variables if it has a file
@@ -393,20 +399,37 @@ def refuse_variables(ctx: click.Context) -> None:
                 raise click.UsageError(reason, ctx)
 
 
+def _known_settings(ctx: click.Context) -> set[str]:
+    return {option.setting for option in _options(ctx).values()} | {_CONFIG_FILE}
+
+
+def _variable_names(prefix: str) -> list[str]:
+    return sorted(name for name in os.environ if name.startswith(prefix) and not _OF_KUBERNETES.search(name))
+
+
+def _refuse_misspelled(name: str, known: set[str]) -> None:
+    """A name that is unlike any setting's may belong to another program."""
+    if name.startswith(fallbacks.PREFIX):
+        raise click.UsageError(f"{name}: this setting has no fallback. Correct the name, or unset the variable")
+    endings = [each.removeprefix(OWN_PREFIX) for each in known]
+    if near := get_close_matches(name.removeprefix(OWN_PREFIX).upper(), endings, 1, _NEAR):
+        raise click.UsageError(f"unknown variable {name}. Did you mean {OWN_PREFIX}{near[0]}? Otherwise unset it")
+
+
 def doubtful(ctx: click.Context, config: NodeConfig) -> tuple[str, ...]:
     """Settings that are followed, but may be mistakes, one line each."""
     return tuple(doubts(ctx.params, ctx.meta.get(_FILE), {}, config))
 
 
 def not_followed(ctx: click.Context) -> list[str]:
-    """Ignored settings, one line each: unsupported etcd settings, dropped plugins and protections, and unknown variables."""
+    """Ignored settings, one line each: unsupported etcd settings, dropped plugins and protections, and ETCD_ variables."""
     file: ConfigFile | None = ctx.meta.get(_FILE)
     warnings = file.ignored() if file else []
     warnings += [*ctx.meta.get(_UNSUPPORTED, []), *ctx.meta.get(DROPPED, [])]
     warnings += _overridden_protections(ctx)
-    known = {param.setting for param in ctx.command.params if isinstance(param, SettingOption)} | {_CONFIG_FILE}
-    for name in sorted(os.environ):
-        warnings.extend(_variable_warnings(name, known, has_etcd_file=file is not None and file.is_etcds))
+    known = _known_settings(ctx)
+    for name in _variable_names(ETCD_PREFIX):
+        warnings.extend(_etcd_variable_warnings(name, known, has_etcd_file=file is not None and file.is_etcds))
     return warnings
 
 
@@ -421,21 +444,16 @@ def _overridden_protections(ctx: click.Context) -> list[str]:
     ]
 
 
-def _variable_warnings(name: str, known: set[str], *, has_etcd_file: bool) -> list[str]:
-    if name.startswith(fallbacks.PREFIX):
-        return [] if name in fallbacks.VARIABLES else [f"{name}: this setting has no fallback"]
-    prefix = next((prefix for prefix in (OWN_PREFIX, ETCD_PREFIX) if name.startswith(prefix)), None)
-    if prefix is None:
-        return []
-    setting = name.removeprefix(prefix).lower().replace("_", "-")
-    if prefix == ETCD_PREFIX:
-        setting = ALIASES.get(setting, setting)
-        if own_name(setting) in UNSUPPORTED:
-            return [] if os.environ[name] in OFF else [f"{name}: trimaran does not support {setting}"]
-        if has_etcd_file:
-            is_set = setting in known and setting != _CONFIG_FILE
-            return [f"{name}: has no effect with an etcd configuration file, as in etcd"] if is_set else []
+def _etcd_variable_warnings(name: str, known: set[str], *, has_etcd_file: bool) -> list[str]:
+    """These are no errors, because an environment that etcd starts in must keep working."""
+    setting = name.removeprefix(ETCD_PREFIX).lower().replace("_", "-")
+    setting = ALIASES.get(setting, setting)
+    if own_name(setting) in UNSUPPORTED:
+        return [] if os.environ[name] in OFF else [f"{name}: trimaran does not support {setting}"]
+    if has_etcd_file:
+        is_set = setting in known and setting != _CONFIG_FILE
+        return [f"{name}: has no effect with an etcd configuration file, as in etcd"] if is_set else []
     near = get_close_matches(setting, known, 1, _NEAR)
     if setting not in known and near:
-        return [f"unknown variable {name}. Did you mean {variable(prefix, near[0])}?"]
+        return [f"unknown variable {name}. Did you mean {variable(ETCD_PREFIX, near[0])}?"]
     return []

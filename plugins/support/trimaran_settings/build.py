@@ -145,6 +145,12 @@ def _is_default_cluster(values: Mapping[str, Any]) -> bool:
 
 
 def _retention(value: str | float | None, mode: str) -> float | None:
+    if value and not isinstance(value, str) and mode != "revision":
+        # Read as etcd's hours, a number that was meant as seconds would fill the store.
+        number = f"{value:f}".rstrip("0").rstrip(".")
+        raise ConfigError(
+            f'auto_compaction_retention={number} has no unit: write "{number}s" or "{number}h", or pass a timedelta'
+        )
     try:
         return parse_retention(value, revisions=mode == "revision") if isinstance(value, str) else value
     except ValueError as error:

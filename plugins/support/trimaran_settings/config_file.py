@@ -17,12 +17,22 @@ from pathlib import Path
 from typing import Any
 
 from trimaran.node import ConfigError
-from trimaran_settings.etcd_settings import OFF, SECURITY_BLOCKS, SECURITY_KEYS, UNSUPPORTED, own_name, refusal
+from trimaran_settings.etcd_settings import (
+    MISTAKEN_KEYS,
+    NANOSECONDS,
+    OFF,
+    SECTION_KEYS,
+    SECURITY_BLOCKS,
+    SECURITY_KEYS,
+    UNSUPPORTED,
+    own_name,
+    refusal,
+)
 from trimaran_settings.file_names import YAML_SUFFIXES
 from trimaran_settings.members import member_settings, substituted
 from trimaran_settings.model import SETTINGS
 from trimaran_settings.plugin_options import OPTION_KINDS, checked_tables
-from trimaran_settings.syntax import DURATION, RETENTION, TEXT, URLS, Syntax, suggestion
+from trimaran_settings.syntax import RETENTION, TEXT, URLS, ParsedDuration, Syntax, suggestion
 from trimaran_support.text import NotTextError, invisible_note, text_of
 
 #: A table's header that lacks `plugins.` before KIND.NAME.
@@ -56,6 +66,11 @@ class ConfigFile:
     lines: dict[str, int] = field(default_factory=dict)
     plugin_options: dict[str, dict[str, Any]] = field(default_factory=dict)
     unsupported: dict[str, int] = field(default_factory=dict)
+    #: Each key as the file spells it, and the YAML section that it is in, if any. Both are keyed by flag name.
+    spellings: dict[str, str] = field(default_factory=dict)
+    sections: dict[str, str] = field(default_factory=dict)
+    #: A warning for each key in MISTAKEN_KEYS.
+    mistaken: list[str] = field(default_factory=list)
     #: Whether the values are those of one member of a [members] table.
     is_members: bool = False
     #: Appended to errors: see `invisible_note`.
@@ -73,29 +88,37 @@ class ConfigFile:
             if only is None or "data_dir" in only:  # commands may still inspect its data
                 raise ConfigFileError(f"{self.place(mark)}: {MARKS[mark]}")
         parsed: dict[str, Any] = {}
-        for key, value in self.values.items():
+        for key in self.values:
             name = key.replace("-", "_")
             if only is not None and name not in only:
                 continue
             if name not in SETTINGS:
-                hint = suggestion(key, ["members", "plugins", *(setting.key for setting in SETTINGS.values())])
-                if key in UNSUPPORTED:
-                    hint = " trimaran does not support this etcd setting."
-                raise ConfigFileError(
-                    f'{self.place(key)}: unknown setting "{key}"{"." if hint else ""}{hint}{self.note}'
-                )
+                raise ConfigFileError(self._unknown(key))
             try:
-                parsed[name] = self._parsed(SETTINGS[name].syntax, value)
+                parsed[name] = self._parsed(key, SETTINGS[name].syntax)
             except ValueError as error:
                 raise ConfigFileError(f"Invalid value for {self.place(key)} (--{key}): {error}{self.note}") from error
         return parsed
 
-    def is_nanoseconds(self, syntax: Syntax, value: Any) -> bool:
-        return self.is_etcds and syntax is DURATION and type(value) is int
+    def _unknown(self, key: str) -> str:
+        written = self.spellings.get(key, key)
+        if key in UNSUPPORTED:
+            hint = " trimaran does not support this etcd setting."
+        elif written in MISTAKEN_KEYS and key in self.sections:
+            hint = f" Did you mean {MISTAKEN_KEYS[written]}?"
+        elif key in self.sections:
+            hint = suggestion(written, [*SECTION_KEYS, *SECURITY_KEYS[self.sections[key]]])
+        else:
+            hint = suggestion(key, ["members", "plugins", *(setting.key for setting in SETTINGS.values())])
+        return f'{self.place(key)}: unknown setting "{written}"{"." if hint else ""}{hint}{self.note}'
 
-    def _parsed(self, syntax: Syntax, value: Any) -> Any:
-        if self.is_nanoseconds(syntax, value):
-            return value / 1e9
+    def is_nanoseconds(self, key: str) -> bool:
+        return self.is_etcds and key in NANOSECONDS and type(self.values[key]) is int
+
+    def _parsed(self, key: str, syntax: Syntax) -> Any:
+        value = self.values[key]
+        if self.is_nanoseconds(key):
+            return ParsedDuration(value / 1e9)
         if syntax is URLS:
             value = TEXT.parse(value)  # an item of a list may have several
         return syntax.parse(str(value) if syntax is RETENTION else value)
@@ -113,7 +136,8 @@ class ConfigFile:
         )
 
     def ignored(self) -> list[str]:
-        return [f"{self.place(name)}: trimaran does not support {name}" for name in self.unsupported]
+        lacking = [f"{self.place(name)}: trimaran does not support {self.spellings[name]}" for name in self.unsupported]
+        return [*lacking, *self.mistaken]
 
 
 def read_config_file(path: Path, name: str | None = None, *, needs_member: bool = True) -> ConfigFile:
@@ -149,12 +173,15 @@ def _text(path: Path) -> str:
 
 
 def _from_toml(path: Path, text: str, name: str | None, needs_member: bool) -> ConfigFile:
-    settings = {key.replace("_", "-"): value for key, value in _parsed(text).items()}
+    document = _parsed(text)
+    settings = {key.replace("_", "-"): value for key, value in document.items()}
     found = ConfigFile(path, lines=dict(_toml_lines(text)), note=invisible_note(text))
+    found.spellings = {key.replace("_", "-"): key for key in document}
     members = settings.pop("members", None)
     if members is not None and (needs_member or name or "name" in settings):
         own = member_settings(settings, members, name)
-        overridden = {key.replace("_", "-") for key in members[own["name"]]}
+        overridden = {key.replace("_", "-"): key for key in members[own["name"]]}
+        found.spellings |= overridden
         found.lines = {key: line for key, line in found.lines.items() if key not in overridden}
         found.is_members, settings = True, own
     settings = substituted(settings, CONFIG_DIR, str(path.resolve().parent))
@@ -242,11 +269,29 @@ def _take_all(found: ConfigFile, root: Any, yaml: Any) -> None:
         _check_keys(found, own_keys[mapping])
     for key, node in _pairs(loader, root, own_keys[root]):
         if key.value in SECURITY_BLOCKS and isinstance(node, yaml.MappingNode):
-            for inner, value in _pairs(loader, node, own_keys[node]):
-                name = SECURITY_KEYS[key.value].get(inner.value, SECURITY_BLOCKS[key.value] + inner.value)
-                _take(found, name, loader.construct_object(value, deep=True), inner.start_mark.line + 1)
+            pairs = _pairs(loader, node, own_keys[node])
+            _take_section(
+                found, key.value, [(inner, loader.construct_object(each, deep=True)) for inner, each in pairs]
+            )
         elif key.value not in SECURITY_BLOCKS and not _holds_anchor(key.value, is_aliased=uses[node] > 1):
-            _take(found, key.value, loader.construct_object(node, deep=True), key.start_mark.line + 1)
+            _take(found, key.value, key, loader.construct_object(node, deep=True))
+
+
+def _take_section(found: ConfigFile, section: str, pairs: list[tuple[Any, Any]]) -> None:
+    has_ca = any(key.value.lower() == "trusted-ca-file" and value for key, value in pairs)
+    for key, value in pairs:
+        spelled = key.value.lower()
+        # With `ca-file` alone, the member would trust no CA, although its operator has named one.
+        is_ignored = spelled in MISTAKEN_KEYS and (has_ca or spelled != "ca-file")
+        if not is_ignored:
+            flag = SECURITY_KEYS[section].get(spelled, SECURITY_BLOCKS[section] + spelled)
+            found.sections[flag] = section
+            _take(found, flag, key, value)
+        elif value:
+            place = f"{found.path}:{key.start_mark.line + 1}"
+            found.mistaken.append(
+                f"{place}: {key.value} has no effect, as in etcd: only {MISTAKEN_KEYS[spelled]} counts"
+            )
 
 
 def _check_keys(found: ConfigFile, keys: list[Any]) -> None:
@@ -290,10 +335,12 @@ def _holds_anchor(key: str, *, is_aliased: bool) -> bool:
     return is_aliased and not get_close_matches(own_name(key.lower()).replace("_", "-"), known, 1, 0.8)
 
 
-def _take(found: ConfigFile, key: str, value: Any, line: int) -> None:
+def _take(found: ConfigFile, flag: str, key: Any, value: Any) -> None:
     if value is None or value == "":
         return  # named without a value, as in etcd's own example
-    name = own_name(str(key).lower())  # etcd is case-insensitive here
+    name = own_name(flag.lower())  # etcd is case-insensitive here
+    line = key.start_mark.line + 1
+    found.spellings[name] = key.value
     if name not in UNSUPPORTED:
         found.values[name] = value
         found.lines[name] = line

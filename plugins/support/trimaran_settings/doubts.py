@@ -11,7 +11,7 @@ from trimaran_settings.config_file import ConfigFile
 from trimaran_settings.declared import DeclaredOptions
 from trimaran_settings.model import SETTINGS
 from trimaran_settings.plugin_options import is_path_option, overlaid
-from trimaran_settings.syntax import DIRECTORY, DURATION, FILE, LONG_DURATION, URLS
+from trimaran_settings.syntax import DIRECTORY, FILE, URLS
 from trimaran_support.key_files import exposure
 from trimaran_support.locations import has_variable, path_mistake
 
@@ -28,15 +28,8 @@ def doubts(
     if file is not None and (misplaced := file.misplaced(values.get("data_dir"))):
         yield misplaced
     yield from file.repeated.values() if file else ()
+    yield from _short_durations(file) if file else ()
     for name, setting in SETTINGS.items():
-        if setting.syntax in (DURATION, LONG_DURATION):
-            if _lacks_unit(keywords.get(name)):
-                yield _unit_advice(name, keywords[name], "seconds")
-            elif file is not None and _lacks_unit(number := file.values.get(setting.key)):
-                in_ns = file.is_nanoseconds(setting.syntax, number)
-                if not in_ns or file.values[setting.key] < _PLAUSIBLE_NS:
-                    place = f"{file.place(setting.key)}: {setting.key}"
-                    yield _unit_advice(place, number, "nanoseconds" if in_ns else "seconds")
         if (
             name in ("key_file", "peer_key_file", "peer_client_key_file")
             and values.get(name)
@@ -68,9 +61,7 @@ def _plugin_options(
     yield from values.get("plugin_option") or ()
 
 
-def _lacks_unit(value: object) -> bool:
-    return isinstance(value, (int, float)) and 0 < value < float("inf")
-
-
-def _unit_advice(place: str, number: object, unit: str) -> str:
-    return f'{place} has no unit, so it means {number} {unit}: give one, as in "{number}s" or "{number}d"'
+def _short_durations(file: ConfigFile) -> Iterator[str]:
+    for key, number in file.values.items():
+        if file.is_nanoseconds(key) and 0 < number < _PLAUSIBLE_NS:
+            yield f'{file.place(key)}: {key} has no unit, so it means {number} nanoseconds: give one, as in "{number}s"'

@@ -26,6 +26,8 @@ ALIASES = {
 
 #: Sections of etcd's configuration file, with the prefix of the flags for their keys.
 SECURITY_BLOCKS = {"client-transport-security": "", "peer-transport-security": "peer-"}
+#: The usual keys of those sections.
+SECTION_KEYS = ("auto-tls", "cert-file", "client-cert-auth", "key-file", "trusted-ca-file")
 #: The flags for keys that do not follow this rule.
 SECURITY_KEYS = {
     "client-transport-security": {
@@ -37,6 +39,18 @@ SECURITY_KEYS = {
         "allowed-hostname": "peer-cert-allowed-hostname",
     },
 }
+
+#: Keys that etcd ignores in these sections, but that widely copied files have, and the key that was meant.
+MISTAKEN_KEYS = {"ca-file": "trusted-ca-file", "peer-client-cert-auth": "client-cert-auth"}
+
+#: The durations that etcd has too. In its files, a bare number means nanoseconds.
+NANOSECONDS = frozenset(
+    """
+    corrupt-check-time discovery-dial-timeout discovery-keepalive-time discovery-keepalive-timeout
+    discovery-request-timeout grpc-keepalive-interval grpc-keepalive-min-time grpc-keepalive-timeout
+    warning-apply-duration warning-unary-request-duration watch-progress-notify-interval
+    """.split()  # noqa: SIM905
+)
 
 #: These settings affect access, data location or cluster identity, so the member refuses to start with any of them.
 CRITICAL = frozenset({"discovery", "discovery-config"})

@@ -66,15 +66,3 @@ def resolve(keywords: Mapping[str, Any], *, may_name_code: bool = True) -> Resol
     values = complete({"listen_client_urls": (), **given})
     config = node_config(given["plugin_options"], values, default_peer_urls=())
     return Resolved(config, values, file.ignored(), tuple(doubts(values, file, keywords, config)))
-
-
-def unitless_retention(values: Mapping[str, Any]) -> str | None:
-    """Advice if the retention period is a Python number: that means seconds, whereas the flag's number means hours."""
-    seconds = values["auto_compaction_retention"]
-    if isinstance(seconds, str) or not seconds or values["auto_compaction_mode"] != "periodic":
-        return None
-    number = f"{seconds:f}".rstrip("0").rstrip(".")
-    return (
-        f"auto_compaction_retention={number} means seconds, but the flag's number means hours: "
-        f'give a unit, as in "{number}s" or "{number}h", or a timedelta'
-    )

@@ -10,7 +10,7 @@ from collections.abc import Mapping, Sequence
 from datetime import timedelta
 from os import PathLike
 from types import ModuleType
-from typing import Annotated, Any, Final, NamedTuple, TypedDict, TypeVar
+from typing import Annotated, Any, Final, Literal, NamedTuple, TypedDict, TypeVar
 
 from trimaran.api.learner_policy import LearnerMode
 from trimaran.hooks.auth import AuthPlugin
@@ -44,8 +44,7 @@ P = TypeVar("P")
 Text = Annotated[str | PathLike[str] | Sequence[str] | None, syntax.TEXT]
 Integer = Annotated[int | str | None, syntax.INTEGER]
 Boolean = Annotated[bool | str | None, syntax.BOOLEAN]
-Duration = Annotated[float | str | timedelta | None, syntax.DURATION]
-LongDuration = Annotated[float | str | timedelta | None, syntax.LONG_DURATION]
+Duration = Annotated[str | timedelta | Literal[0] | None, syntax.DURATION]
 Seconds = Annotated[float | str | timedelta | None, syntax.SECONDS]
 Milliseconds = Annotated[int | str | timedelta | None, syntax.MILLISECONDS]
 File = Annotated[str | PathLike[str] | Sequence[str] | None, syntax.FILE]
@@ -469,10 +468,10 @@ class NodeSettings(_PythonOnly, total=False):
         Duration, Help("How far the backup may lag behind the cluster.", shown="10s"), Option(BACKUP, "interval_s")
     ]
     backup_retention: Annotated[
-        LongDuration, Help("How far back the backup can be restored.", shown="7d"), Option(BACKUP, "retention_s")
+        Duration, Help("How far back the backup can be restored.", shown="7d"), Option(BACKUP, "retention_s")
     ]
     backup_snapshot_interval: Annotated[
-        LongDuration,
+        Duration,
         Help("Time between the backup's full snapshots.", shown="24h"),
         Option(BACKUP, "snapshot_interval_s"),
     ]

@@ -1,16 +1,15 @@
-"""Finds options of plugins that have no effect, or whose errors would not prevent the start."""
+"""Refuses options of plugins that have no effect, or whose errors opening a node would not report."""
 
 from __future__ import annotations
 
 from typing import Any, Final, NamedTuple
 
-from trimaran.hooks.loader import KINDS, PluginError, Plugins, installed, make_options
+from trimaran.hooks.loader import KINDS, Plugins, installed, make_options
 from trimaran.hooks.log import Logger
 from trimaran.node import ConfigError, NodeConfig, is_required_at_start, selected_plugins
 from trimaran_parts.frontend_host.selection import selected_frontends
 from trimaran_settings.inventory import encrypting_wrappers, has_plain_backup
-from trimaran_settings.model import BACKUP
-from trimaran_settings.plain_listeners import WITHOUT_TLS, ignored_certificates
+from trimaran_settings.plain_listeners import WITHOUT_TLS, check_listeners
 from trimaran_settings.syntax import suggestion
 
 _KINDS: Final = {kind.name: kind for kind in KINDS}
@@ -29,22 +28,18 @@ _SELECTED_BY: Final = {
     "observer": "--observers",
     "tasks": "--tasks",
 }
-#: Without such a plugin, or such an option of the frontend, the member would be less protected than its operator thinks.
-_PROTECTING_KINDS: Final = ("wrapper", "authorizer", "admission", "observer")
+#: Only the frontend etcd enforces these.
 _PROTECTING_OPTIONS: Final = ("client_cert_allowed_cn", "client_cert_allowed_hostname", "client_crl_file")
 _KEY_ADVICE: Final = "create a key with `trimaran encryption add-key FILE`, and set --backup-key-file"
 
 
 class OptionsReport(NamedTuple):
-    """The problems that `check_options` has found, one line each.
+    """The warnings about a configuration that is accepted, one line each.
 
-    `unused`: settings without effect. `invalid`: errors that `config show` refuses. A member only logs them, because
-    it may never need the plugin, and configurations that have always started must keep starting.
-    `doubtful`: values that are followed, but may be mistakes.
+    `unused`: settings that are ignored. `doubtful`: values that are followed, but may be mistakes.
     """
 
     unused: list[str]
-    invalid: list[str]
     doubtful: tuple[str, ...] = ()
 
     def log_to(self, log: Logger) -> None:
@@ -52,8 +47,6 @@ class OptionsReport(NamedTuple):
             log.warning("not followed", setting=line)
         for line in self.doubtful:
             log.warning("doubtful_setting", reason=line)
-        for line in self.invalid:
-            log.warning("invalid_plugin_options", reason=line, next_step="correct or remove them, then restart")
 
 
 def _selected_plugin(config: NodeConfig, plugins: Plugins, table: str) -> Any:
@@ -71,17 +64,14 @@ def selected_declaration(config: NodeConfig, plugins: Plugins, table: str) -> An
 def check_options(config: NodeConfig, plugins: Plugins) -> OptionsReport:
     """Find the problems with plugins' options and certificate settings that opening a node does not report.
 
-    Raises ConfigError if the member would be less protected than it seems, and PluginError for a missing plugin.
+    Raises ConfigError for a setting without effect, and PluginError for a missing plugin or an invalid option.
     """
-    report = OptionsReport(ignored_certificates(config), [])
+    report = OptionsReport(check_listeners(config, plugins))
     for table, options in config.plugin_options.items():
         if _selected_plugin(config, plugins, table) is None:
-            _report_unused(config, table, report)
+            report.unused.append(_excuse_unused(config, table))
         elif not is_required_at_start(table):
-            try:
-                make_options(selected_declaration(config, plugins, table), options)
-            except PluginError as error:
-                report.invalid.append(str(error))
+            make_options(selected_declaration(config, plugins, table), options)
     _check_certificate_rules(config)
     _check_backup_key(config, plugins)
     return report
@@ -109,20 +99,20 @@ def _check_certificate_rules(config: NodeConfig) -> None:
             raise ConfigError(f"--{flag} would have no effect on the frontend {each.name}: remove one of the two")
 
 
-def _report_unused(config: NodeConfig, table: str, report: OptionsReport) -> None:
+def _excuse_unused(config: NodeConfig, table: str) -> str:
+    """The warning about the table of a plugin that is not selected. Raises ConfigError unless that is harmless."""
     kind, _, name = table.partition(".")
     options = config.plugin_options[table]
     known = [point.name for point in installed(_KINDS[kind])]
     if name in known:
-        found, why = report.unused, f"that plugin is not selected by {_SELECTED_BY[kind]}"
+        why = f"that plugin is not selected by {_SELECTED_BY[kind]}. Select it, or remove its options"
     else:
-        found, why = report.invalid, f"no such plugin is installed.{suggestion(name, known)}"
+        why = f"no such plugin is installed.{suggestion(name, known)}"
     text = f"the options of {table} ({', '.join(options) or 'none'}) have no effect: {why}"
-    restricts_clients = kind == "frontend" and selected_frontends(config)
-    if (
-        kind in _PROTECTING_KINDS
-        or table == BACKUP
-        or (restricts_clients and any(map(options.get, _PROTECTING_OPTIONS)))
-    ):
+    # A program may open a server's file without its listeners.
+    lacks_listener = kind in ("frontend", "pages") and not selected_frontends(config)
+    # The image sets this option with a variable, whichever frontend is selected.
+    is_from_image = table == "frontend.etcd" and list(options) == ["health_socket"]
+    if not (lacks_listener or is_from_image):
         raise ConfigError(text)
-    found.append(text)
+    return text

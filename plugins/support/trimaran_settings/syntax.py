@@ -87,19 +87,24 @@ def _boolean(value: Any) -> bool:
     return found
 
 
+class ParsedDuration(float):
+    """Seconds whose unit was given. Settings are parsed more than once, and any other number would then be refused."""
+
+    __slots__ = ()
+
+
 def _duration(value: Any) -> float:
     if isinstance(value, timedelta):
-        return value.total_seconds()
-    return float(value) if _is_number(value) and not math.isnan(value) else parse_duration(str(value))
-
-
-def _long_duration(value: Any) -> float:
-    """Parse a duration. A separate syntax only because a number is seconds, not nanoseconds, in etcd's files too."""
-    return _duration(value)
+        return ParsedDuration(value.total_seconds())
+    if isinstance(value, ParsedDuration) or (_is_number(value) and value in (0, math.inf)):
+        return ParsedDuration(value)
+    return ParsedDuration(parse_duration(str(value)))
 
 
 def _seconds(value: Any) -> float:
-    return _duration(float(value) if isinstance(value, str) and value.isdigit() else value)
+    """A number of seconds, as in etcd, or a duration."""
+    is_bare = value.isdigit() if isinstance(value, str) else _is_number(value) and not math.isnan(value)
+    return float(value if is_bare else _duration(value))
 
 
 def _milliseconds(value: Any) -> float:
@@ -219,7 +224,6 @@ TEXT: Final = Syntax("TEXT", _text)
 INTEGER: Final = Syntax("INTEGER", _integer)
 BOOLEAN: Final = Syntax("BOOLEAN", _boolean)
 DURATION: Final = Syntax("DURATION", _duration, format=_format_duration)
-LONG_DURATION: Final = Syntax("DURATION", _long_duration, format=_format_duration)
 SECONDS: Final = Syntax("SECONDS", _seconds, format=_format_duration)
 MILLISECONDS: Final = Syntax("MILLISECONDS", _milliseconds, format=lambda seconds: round(seconds * 1000))
 DIRECTORY: Final = Syntax("DIRECTORY", _path)
@@ -231,5 +235,5 @@ ONE_OR_MORE_PLUGINS: Final = Syntax("PLUGINS", _one_or_more_plugins, format=_tex
 TRANSPORTS: Final = Syntax("PLUGINS", _transports, format=",".join)
 URLS: Final = Syntax("URLS", _urls, format=_text)
 OPTIONS: Final = Syntax("NAME=VALUE", _options, repeated=True)
-#: Text as for etcd, or seconds or revisions as a number. A file's numbers count as text.
+#: Text as for etcd, or revisions as a number. A file's numbers count as text.
 RETENTION: Final = Syntax("TEXT", _retention, format=str)

@@ -18,7 +18,7 @@ from trimaran_encrypted.key_file import KeyFile, write_key_file
 
 _WRITES = re.compile(r'open\w*\([^"]*"([^"]*)", [\w|]*O_(?:WRONLY|RDWR)|mkdir\w*\([^"]*"([^"]*)"')
 CONFIGURATIONS = {
-    "default": "--auto-tls --backup-url=OWN/backup",
+    "default": "--peer-auto-tls --backup-url=OWN/backup",
     "sqlite": "--log-storage=sqlite --wrappers=encrypted --plugin-option=wrapper.encrypted.key_file=OWN/key",
     "lmdb": "--storage=lmdb",
     "postgresql": "--order=postgresql --state-cache-dir=OWN/cache --wrappers=encrypted "

@@ -27,7 +27,7 @@ from trimaran_client.system import SYSTEM
 from trimaran_host.starting.discovery import Discovery
 from trimaran_host.starting.logs import node_logger
 from trimaran_host.starting.sequence import start_node
-from trimaran_settings.keywords import Resolved, unitless_retention
+from trimaran_settings.keywords import Resolved
 from trimaran_settings.paths import absolute_options
 from trimaran_settings.selection import check_options
 
@@ -47,8 +47,6 @@ async def run_node(
     report = check_options(config, plugins)
     logger = log if log is not None else node_logger(values)
     report._replace(unused=[*ignored, *report.unused], doubtful=doubtful).log_to(logger)
-    if advice := unitless_retention(values):
-        logger.warning("retention_without_unit", next_step=advice)
     config = replace(config, data_dir=config.data_dir.absolute())  # the program may change its working directory
     config = replace(
         config,

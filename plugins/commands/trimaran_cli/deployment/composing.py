@@ -144,13 +144,11 @@ def _check(tried: MemberFolder, *, is_remote: bool) -> None:
     config, plugins = tried.loaded_config, Plugins()
     report = check_options(config, plugins)
     if report.unused:
-        raise ConfigError("; ".join([*report.invalid, *report.unused]))
+        raise ConfigError("; ".join(report.unused))
     # The backup's destination, and the library for it, may exist only on the members' machines.
     trio.run(check_plugins, replace(config, tasks=()) if is_remote else config, plugins, QuietLog())
     if tried.transport and tried.transport.name not in _BUILT_IN:
         trio.run(_try_to_listen, tried.transport, config)
-    if report.invalid:
-        raise ConfigError("; ".join(report.invalid))
     if tried.transport is None:
         open_new_log(config, plugins).close()
 

@@ -98,7 +98,8 @@ def test_certificate_rules_are_never_ignored_silently():
             resolve(settings("etcd", "second", {"listen_urls": url}, client_crl_file="crl")).config, Plugins()
         )
 
-    assert any(f"{TCP}, which does not use TLS" in line for line in report(TCP).unused)
+    with pytest.raises(ConfigError, match="--client-crl-file would have no effect, because no client URL uses TLS"):
+        report(TCP)
     with pytest.raises(ConfigError, match="--client-crl-file would have no effect on the frontend second"):
         report("https://127.0.0.1:0")
 

@@ -20,7 +20,7 @@ from trimaran_settings.keywords import resolve
 serve_module = importlib.import_module("trimaran_cli.serve")
 SETTINGS = {param.setting for param in serve_module.serve.params if isinstance(param, SettingOption)}
 
-#: etcd's example file, shortened, with the same values.
+#: etcd's example file, shortened, and with TLS for peers.
 EXAMPLE = """\
 # This is the configuration file for the etcd server.
 
@@ -31,7 +31,7 @@ snapshot-count: 10000
 heartbeat-interval: 100
 election-timeout: 1000
 quota-backend-bytes: 0
-listen-peer-urls: http://localhost:2380
+listen-peer-urls: http://localhost:2380,https://localhost:2381
 listen-client-urls: http://localhost:2379
 max-wals: 5
 initial-advertise-peer-urls: http://localhost:2380
@@ -176,7 +176,8 @@ def test_etcd_config_file_is_read_unchanged(served: list[NodeConfig], tmp_path: 
 @pytest.mark.parametrize("name", ["etcd.conf.yml", "etcd.yaml", "etcd.conf"])
 def test_etcd_config_file_is_detected_by_suffix_or_invalid_toml(tmp_path: Path, name: str) -> None:
     path = file(tmp_path, EXAMPLE, name)
-    assert shown("--config-file", str(path))["peer-cert-allowed-cn"] == ("members", f"{path}:{line_of('allowed-cn')}")
+    settings = shown("--config-file", str(path), "--listen-peer-urls", "")  # the certificates do not exist
+    assert settings["peer-cert-allowed-cn"] == ("members", f"{path}:{line_of('allowed-cn')}")
 
 
 def test_etcd_config_file_disables_etcd_variables_but_not_trimaran_variables(tmp_path: Path) -> None:
@@ -264,6 +265,7 @@ def test_flags_accept_etcd_syntax(served: list[NodeConfig]) -> None:
         "--strict-reconfig-check=true",
         "--force-new-cluster=false",
         "--peer-client-cert-auth=1",
+        "--listen-peer-urls=https://localhost:2380",
     )
     assert serve(*flags, TRIMARAN_FORCE_NEW_CLUSTER="true").exit_code == 0
     (config,) = served
@@ -379,15 +381,65 @@ def test_repeated_merge_key_gets_a_warning(tmp_path: Path) -> None:
 
 
 def test_misspelled_and_unsupported_variables_are_reported(served: list[NodeConfig]) -> None:
-    result = serve(
-        TRIMARAN_NAMES="x", ETCD_DATADIR="x", ETCD_MAX_WALS="5", TRIMARAN_FUZZ_EXAMPLES="7", ETCD_WATCH_KEY="k"
-    )
+    result = serve(ETCD_DATADIR="x", ETCD_MAX_WALS="5", TRIMARAN_FUZZ_EXAMPLES="7", ETCD_WATCH_KEY="k")
     assert result.exit_code == 0
-    assert "unknown variable TRIMARAN_NAMES. Did you mean TRIMARAN_NAME?" in result.stderr
     assert "unknown variable ETCD_DATADIR. Did you mean ETCD_DATA_DIR?" in result.stderr
     assert "ETCD_MAX_WALS: trimaran does not support max-wals" in result.stderr
     assert "FUZZ" not in result.stderr
     assert "WATCH_KEY" not in result.stderr
+
+
+@pytest.mark.usefixtures("served")
+@pytest.mark.parametrize(
+    ("name", "meant"),
+    [
+        ("TRIMARAN_AUDIT_LOGS", "TRIMARAN_AUDIT_LOG"),
+        ("TRIMARAN_data_dir", "TRIMARAN_DATA_DIR"),
+        ("TRIMARAN_HEALTH_SOCK", "TRIMARAN_HEALTH_SOCKET"),
+    ],
+)
+def test_misspelled_variable_of_our_own_is_refused(name: str, meant: str) -> None:
+    for result in (serve(**{name: "x"}), CliRunner().invoke(main, ["config", "show"], env={name: "x"})):
+        assert f"unknown variable {name}. Did you mean {meant}?" in said(result)
+
+
+@pytest.mark.usefixtures("served")
+def test_variables_of_a_kubernetes_service_are_skipped() -> None:
+    endings = ("SERVICE_HOST", "SERVICE_PORT", "SERVICE_PORT_CLIENT", "PORT", "PORT_2379_TCP_ADDR")
+    result = serve(**{f"{service}_{each}": "1" for service in ("TRIMARAN", "ETCD") for each in endings})
+    assert (result.exit_code, result.stderr) == (0, "")
+
+
+def test_no_setting_looks_like_a_variable_of_a_kubernetes_service() -> None:
+    assert not [each for each in SETTINGS if each.endswith("service-host") or "port" in each.split("-")]
+
+
+@pytest.mark.parametrize(
+    ("line", "is_reported"),
+    [("peer-client-cert-auth: false", False), ("peer-client-cert-auth: true", True), ("ca-file: old.pem", True)],
+)
+def test_key_that_etcd_ignores_in_a_security_section_changes_nothing(
+    tmp_path: Path, line: str, is_reported: bool
+) -> None:
+    file = tmp_path / "etcd.yaml"
+    file.write_text(f"peer-transport-security:\n  client-cert-auth: true\n  trusted-ca-file: ca.pem\n  {line}\n")
+    read = read_config_file(file)
+    assert read.settings() == {"peer_client_cert_auth": True, "peer_trusted_ca_file": "ca.pem"}
+    assert [f"{file}:4: {line.partition(':')[0]} " in each for each in read.ignored()] == [True] * is_reported
+
+
+@pytest.mark.parametrize(
+    ("name", "text", "error"),
+    [
+        ("e.yaml", "peer-transport-security:\n  cert-fiel: x", '"cert-fiel". Did you mean cert-file?'),
+        ("e.yaml", "peer-transport-security:\n  ca-file: x", '"ca-file". Did you mean trusted-ca-file?'),
+        ("e.yaml", "Data-Dirs: x", '"Data-Dirs"'),
+        ("t.toml", "data_dirs = 'x'", '"data_dirs"'),
+    ],
+)
+def test_unknown_key_is_quoted_as_written(tmp_path: Path, name: str, text: str, error: str) -> None:
+    (file := tmp_path / name).write_text(text)
+    assert f"unknown setting {error}" in said(serve("--config-file", str(file)))
 
 
 def test_variables_with_windows_line_endings_are_accepted(served: list[NodeConfig]) -> None:
@@ -475,6 +527,8 @@ def test_tls_and_keepalive_flags_reach_the_frontend(served: list[NodeConfig]) ->
         "cipher-suites": "TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256",
         "grpc-keepalive-min-time": "3s",
         "max-concurrent-streams": "7",
+        "listen-client-urls": "https://localhost:2379",
+        "auto-tls": "true",
     }
     assert serve(*(f"--{name}={value}" for name, value in given.items()), "--log-level=WARN").exit_code == 0
     options = served[0].plugin_options["frontend.etcd"]

@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
-import json
-import subprocess
-import sys
+import re
 
 import pytest
 from click.testing import CliRunner
 
 import trimaran
-from trimaran.hooks.loader import KINDS, PluginError, installed
+from trimaran.hooks.loader import KINDS, PluginError, Plugins, installed
 from trimaran_cli import main
+from trimaran_settings.keywords import resolve
 from trimaran_settings.plugin_options import OPTION_KINDS
+from trimaran_settings.selection import check_options
 
 BUILT_IN = [
     f"{kind.name}.{point.name}"
@@ -45,22 +45,18 @@ def write(folder, text):
 
 def refusal_of_config_show(path):
     result = CliRunner().invoke(main, ["config", "show", "--config-file", str(path)])
-    assert result.exit_code == 1, result.output
+    assert result.exit_code != 0, result.output
     return " ".join(result.output.split())
 
 
 @pytest.mark.parametrize("table", BUILT_IN)
-def test_misspelled_option_of_any_selected_plugin_is_reported(tmp_path, caplog, table):
+def test_misspelled_option_of_any_selected_plugin_is_refused(tmp_path, table):
     kind, name = table.split(".")
     setting = SELECTED_BY.get(table, SELECTED_BY.get(kind, kind))
     path = write(tmp_path, (f"{setting} = '{name}'\n" if setting else "") + f"[plugins.{table}]\nmisspelt = 1")
     assert "misspelt" in refusal_of_config_show(path)
-    if setting:
-        with pytest.raises(PluginError, match="misspelt"):
-            trimaran.open_node_blocking(config_file=path).close()
-    else:
+    with pytest.raises(PluginError, match="misspelt"):
         trimaran.open_node_blocking(config_file=path).close()
-        assert any("invalid_plugin_options" in line and "misspelt" in line for line in caplog.messages)
 
 
 @pytest.mark.parametrize(
@@ -70,6 +66,10 @@ def test_misspelled_option_of_any_selected_plugin_is_reported(tmp_path, caplog, 
             "[plugins.storage.lmbd]\nx = 1",
             "storage.lmbd (x) have no effect: no such plugin is installed. Did you mean lmdb?",
         ),
+        ("[plugins.order.postgresql]\ndsn = 'host=db'", "not selected by --order"),
+        ("[plugins.storage.lmdb]\nmap_bytes = 1", "not selected by --storage"),
+        ("[plugins.auth.jwt]\nttl = '1m'", "not selected by --auth-token"),
+        ("pages = ''\n[plugins.pages.console]\nwrite = true", "not selected by --pages"),
         ("[plugins.auth.argon]\nmemlimit = 'moderate'", "Did you mean argon2?"),
         ("[plugins.transport.http]\nx = 1", "no such plugin is installed"),
         ("[plugins.auth.argon2]\nmemlimit = 'enormous'", "enormous"),
@@ -77,35 +77,23 @@ def test_misspelled_option_of_any_selected_plugin_is_reported(tmp_path, caplog, 
         ("auth-token = 'jwt,sign-method=HS256,priv-key=secret'\n[plugins.auth.simple]\nmisspelt = 1", "misspelt"),
     ],
 )
-def test_mistake_that_does_not_prevent_a_start_fails_config_show_and_is_logged(
-    tmp_path, monkeypatch, caplog, text, said
-):
+def test_options_without_effect_fail_config_show_and_the_start(tmp_path, monkeypatch, text, said):
     monkeypatch.chdir(tmp_path)
     (tmp_path / "secret").write_text("s" * 64)
     path = write(tmp_path, text)
     assert said in refusal_of_config_show(path)
-    trimaran.open_node_blocking(config_file=path, storage="memory").close()
-    assert any("invalid_plugin_options" in line and said in line for line in caplog.messages)
+    with pytest.raises((trimaran.ConfigError, PluginError), match=re.escape(said)):
+        trimaran.open_node_blocking(config_file=path).close()
+    assert not (tmp_path / "data").exists()
 
 
-def test_valid_options_of_plugins_that_are_opened_late_are_accepted(tmp_path, caplog):
+def test_valid_options_of_plugins_that_are_opened_late_are_accepted(tmp_path):
     path = write(tmp_path, "[plugins.auth.argon2]\nmemlimit = 'moderate'\n[plugins.transport.nacl]\nkey_file = 'k'")
     assert CliRunner().invoke(main, ["config", "show", "--config-file", str(path)]).exit_code == 0
     trimaran.open_node_blocking(config_file=path, storage="memory").close()
-    assert "invalid_plugin_options" not in caplog.text
 
 
-def test_server_logs_invalid_options_and_starts(tmp_path):
-    path = write(tmp_path, "listen-peer-urls = ''\nstorage = 'memory'\n[plugins.auth.argon2]\nmemlimt = 'moderate'")
-    command = [sys.executable, "-m", "trimaran", "serve", "--config-file", path]
-    events = {}
-    with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as server:
-        try:
-            for record in map(json.loads, server.stderr):
-                events[record["event"]] = record
-                if record["event"] == "ready":
-                    break
-        finally:
-            server.terminate()
-    assert "ready" in events
-    assert "memlimt" in events["invalid_plugin_options"]["reason"]
+def test_health_socket_of_the_image_does_not_stop_another_frontend():
+    tables = {"frontend.etcd": {"health_socket": "/run/health"}}
+    config = resolve({"frontend": "other", "listen_client_urls": "http://127.0.0.1:0", "plugin_options": tables}).config
+    assert len(check_options(config, Plugins()).unused) == 1

@@ -38,7 +38,6 @@ SAMPLES = {
     syntax.TEXT: "sample",
     syntax.INTEGER: "77",
     syntax.DURATION: "1m30s",
-    syntax.LONG_DURATION: "1d12h",
     syntax.SECONDS: "90",
     syntax.MILLISECONDS: "150",
     syntax.DIRECTORY: "some/where",
@@ -193,26 +192,27 @@ def test_stream_max_age_reaches_the_member(serve):
     config, _ = serve("--auth-stream-max-age", "15m")
     assert config.member().stream_max_age_s == 900
     with pytest.raises(ConfigError, match=r"--auth-stream-max-age is -1\.0; it must not be negative"):
-        resolve({"auth_stream_max_age": -1})
+        resolve({"auth_stream_max_age": timedelta(seconds=-1)})
 
 
 @pytest.mark.parametrize(
-    ("value", "mode", "retention", "warns"),
+    ("value", "mode", "retention"),
     [
-        (1, "periodic", 1, True),
-        ("1", "periodic", 3600, False),
-        ("1s", "periodic", 1, False),
-        (timedelta(minutes=90), "periodic", 5400, False),
-        (0, "periodic", 0, False),
-        (1000, "revision", 1000, False),
+        ("1", "periodic", 3600),
+        ("1s", "periodic", 1),
+        (timedelta(minutes=90), "periodic", 5400),
+        (0, "periodic", 0),
+        (1000, "revision", 1000),
     ],
 )
-def test_retention_period_without_a_unit_is_seconds_and_causes_a_warning(caplog, value, mode, retention, warns):
-    keywords = {"storage": "memory", "auto_compaction_retention": value, "auto_compaction_mode": mode}
+def test_retention_is_a_duration_or_a_number_of_revisions(value, mode, retention):
+    keywords = {"auto_compaction_retention": value, "auto_compaction_mode": mode}
     assert resolve(keywords).config.auto_compaction_retention == retention
-    trimaran.open_node_blocking(**keywords).close()
-    assert ("retention_without_unit" in caplog.text) == warns
-    assert ('give a unit, as in "1s" or "1h"' in caplog.text) == warns
+
+
+def test_python_number_as_a_retention_period_is_refused():
+    with pytest.raises(ConfigError, match='write "3600s" or "3600h"'):
+        trimaran.open_node_blocking(storage="memory", auto_compaction_retention=3600)
 
 
 def test_timedelta_is_not_a_number_of_revisions():
@@ -244,11 +244,6 @@ def test_node_that_is_opened_twice_is_reported_as_open_in_this_process(tmp_path)
         with pytest.raises(trimaran.StorageLockedError, match=r"already open in this process: .* close that node"):
             trimaran.open_node_blocking(data_dir=tmp_path / "data")
         node.put("still", b"open")
-
-
-def test_number_as_the_retention_keyword_means_seconds():
-    keywords = {"name": "one", "auto_compaction_retention": 60}
-    assert resolve(keywords).config == NodeConfig(listen_client_urls=(), **keywords)
 
 
 def test_unknown_keyword_is_reported_with_the_nearest_setting():
@@ -315,16 +310,9 @@ def show(folder, text, *flags):
     return CliRunner().invoke(main, ["config", "show", "--config-file", str(folder / "t.toml"), *flags])
 
 
-@pytest.mark.parametrize(
-    ("text", "said"),
-    [
-        ("[plugins.storage.lmdb]\nx = 1", "not selected by --storage"),
-        ("[plugins.order.postgresql]\ndsn = 'x'", "not selected by --order"),
-        ("listen-client-urls = ''\ncors = 'x'", "frontend.etcd (cors) have no effect"),
-    ],
-)
-def test_options_without_effect_are_reported(tmp_path, caplog, text, said):
-    result = show(tmp_path, text)
+def test_options_of_a_frontend_without_a_listener_are_reported(tmp_path, caplog):
+    said = "frontend.etcd (cors) have no effect"
+    result = show(tmp_path, "listen-client-urls = ''\ncors = 'x'")
     assert (result.exit_code, said in result.stderr) == (0, True), result.output
     trimaran.open_node_blocking(config_file=tmp_path / "t.toml", storage="memory").close()
     assert said in caplog.text
@@ -335,7 +323,7 @@ def test_options_without_effect_are_reported(tmp_path, caplog, text, said):
     [
         ("policy-file = 'p.toml'", "not selected by --authorization"),
         ("[plugins.wrapper.encrypted]\nkey_file = 'k'", "not selected by --wrappers"),
-        ("frontend = 'other'\nclient-crl-file = 'crl'", "frontend.etcd (client_crl_file) have no effect"),
+        ("frontend = 'other'\ncors = 'x'", "frontend.etcd (cors) have no effect"),
         ("[plugins.storge.lmdb]", "Did you mean storage?"),
         ("[plugins.lmdb]\nx = 1", "options go under [plugins.KIND.NAME]"),
         ("plugins = 1", "options go under [plugins.KIND.NAME]"),

@@ -1,5 +1,6 @@
 """Durations, sizes and URLs are understood alike wherever they are given, or are refused with the cause."""
 
+import pickle
 from dataclasses import make_dataclass
 
 import pytest
@@ -14,7 +15,7 @@ from trimaran_cli import main
 from trimaran_client.remote.endpoint import parse_endpoint
 from trimaran_jwt.options import JwtOptions
 from trimaran_settings.build import complete
-from trimaran_settings.keywords import resolve
+from trimaran_settings.keywords import resolve, without_file
 from trimaran_support.times import parse_time
 
 Options = make_dataclass("Options", [("poll_s", float), ("size_bytes", int)])
@@ -47,8 +48,6 @@ def test_size_that_could_be_misread_is_refused(text, cause):
 @pytest.mark.parametrize(
     ("name", "line", "warning"),
     [
-        ("t.toml", "backup-retention = 30", "t.toml:1: backup-retention has no unit, so it means 30 seconds"),
-        ("e.yml", "backup-retention: 30", "means 30 seconds"),
         ("e.yml", "corrupt-check-time: 30", "means 30 nanoseconds"),
         ("t.toml", "wal-dir = 's3://bucket/x'", "wal-dir is used as a local path"),
         ("e.yml", "corrupt-check-time: 30000000000", ""),
@@ -65,9 +64,35 @@ def test_doubtful_value_in_a_file_is_accepted_with_a_warning(tmp_path, name, lin
     assert len(resolve({"config_file": file, "backup_url": url}).doubtful) == bool(warning)
 
 
-def test_python_number_is_seconds_with_a_warning(caplog):
-    open_node_blocking(storage="memory", corrupt_check_time=30).close()
-    assert "corrupt_check_time has no unit, so it means 30 seconds" in caplog.text
+@pytest.mark.parametrize(
+    ("name", "line"),
+    [
+        ("t.toml", "backup-retention = 7"),
+        ("t.toml", "corrupt-check-time = 7"),
+        ("e.yml", "backup-retention: 7"),
+        ("e.yml", "remove-dead-members-after: 7"),
+        ("e.yml", "corrupt-check-time: 7.5"),
+    ],
+)
+def test_bare_number_that_etcd_does_not_define_is_refused_in_a_file(tmp_path, name, line):
+    (file := tmp_path / name).write_text(line)
+    shown = CliRunner().invoke(main, ["config", "show", "--config-file", str(file)])
+    assert (shown.exit_code, "add a unit" in " ".join(shown.output.split())) == (2, True)
+    with pytest.raises(ConfigError, match=f"{name}:1.*add a unit"):
+        resolve({"config_file": file})
+
+
+def test_python_duration_needs_a_unit_unless_etcd_defines_one():
+    with pytest.raises(ConfigError, match=r"corrupt_check_time.*add a unit, as in 30s"):
+        open_node_blocking(storage="memory", corrupt_check_time=30)
+    config = resolve({"corrupt_check_time": 0, "election_timeout": 2000, "auth_token_ttl": 60}).config
+    assert (config.corrupt_check_time_s, config.election_timeout_s, config.auth_token_ttl_s) == (0, 2, 60)
+
+
+def test_duration_from_a_file_reaches_the_host_of_a_shared_store(tmp_path):
+    (file := tmp_path / "t.toml").write_text("corrupt-check-time = '1m'")
+    keywords = pickle.loads(pickle.dumps(without_file({"config_file": file})))
+    assert resolve(keywords).config.corrupt_check_time_s == 60
 
 
 @pytest.mark.parametrize(

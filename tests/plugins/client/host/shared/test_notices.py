@@ -54,10 +54,8 @@ def test_each_passing_kind_is_logged_somewhere():
 @pytest.mark.parametrize("logging_to", [{}, {"log_format": "json", "log_outputs": "node.log"}])
 def test_warnings_arrive_wherever_the_host_logs(tmp_path, caplog, monkeypatch, logging_to):
     monkeypatch.chdir(tmp_path)
-    (policy := tmp_path / "policy.toml").write_text("[roles.app]\nembedded = true\nadmin = true")
-    with open_store_blocking(
-        "data", authorization="policy", policy_file=policy, auto_compaction_retention=60, **logging_to
-    ):
-        until(lambda: "retention_without_unit" in caplog.text)
+    (policy := tmp_path / "policy.toml").write_text("[roles.app]\nembedded = true\nadmin = true\n[roles.unheld]")
+    with open_store_blocking("data", authorization="policy", policy_file=policy, **logging_to):
+        until(lambda: "policy_rule_suspicious" in caplog.text)
         policy.write_text("invalid")
         until(lambda: "policy_reload_failed" in caplog.text)
