@@ -411,8 +411,11 @@ def _refuse_misspelled(name: str, known: set[str]) -> None:
     """A name that is unlike any setting's may belong to another program."""
     if name.startswith(fallbacks.PREFIX):
         raise click.UsageError(f"{name}: this setting has no fallback. Correct the name, or unset the variable")
+    ending = name.removeprefix(OWN_PREFIX).upper()
     endings = [each.removeprefix(OWN_PREFIX) for each in known]
-    if near := get_close_matches(name.removeprefix(OWN_PREFIX).upper(), endings, 1, _NEAR):
+    if "_" not in ending:  # different words can be similar too: an application's STORE does not mean STORAGE
+        endings = [each for each in endings if abs(len(each.replace("_", "")) - len(ending)) <= 1]
+    if near := get_close_matches(ending, endings, 1, _NEAR):
         raise click.UsageError(f"unknown variable {name}. Did you mean {OWN_PREFIX}{near[0]}? Otherwise unset it")
 
 

@@ -394,6 +394,8 @@ def test_misspelled_and_unsupported_variables_are_reported(served: list[NodeConf
     ("name", "meant"),
     [
         ("TRIMARAN_AUDIT_LOGS", "TRIMARAN_AUDIT_LOG"),
+        ("TRIMARAN_WRAPPER", "TRIMARAN_WRAPPERS"),
+        ("TRIMARAN_DATADIR", "TRIMARAN_DATA_DIR"),
         ("TRIMARAN_data_dir", "TRIMARAN_DATA_DIR"),
         ("TRIMARAN_HEALTH_SOCK", "TRIMARAN_HEALTH_SOCKET"),
     ],
@@ -401,6 +403,13 @@ def test_misspelled_and_unsupported_variables_are_reported(served: list[NodeConf
 def test_misspelled_variable_of_our_own_is_refused(name: str, meant: str) -> None:
     for result in (serve(**{name: "x"}), CliRunner().invoke(main, ["config", "show"], env={name: "x"})):
         assert f"unknown variable {name}. Did you mean {meant}?" in said(result)
+
+
+@pytest.mark.usefixtures("served")
+def test_variables_of_an_application_are_skipped() -> None:
+    words = ("URL", "STORE", "LOCATION", "SERVER", "ENDPOINTS")
+    result = serve(**{f"TRIMARAN_{word}": "x" for word in words})
+    assert (result.exit_code, result.stderr) == (0, "")
 
 
 @pytest.mark.usefixtures("served")
