@@ -37,6 +37,7 @@ _RESTRICTING: Final = KEYWORDS - _INERT - _words("contentEncoding contentMediaTy
 _BY_LETTERS: Final = {keyword.lower().removeprefix("$"): keyword for keyword in sorted(KEYWORDS)}
 #: Ordinary words, such as "note", are close to keywords that are shorter than this.
 _NEAR_LETTERS_MIN: Final = 4
+_LENGTH_DIFFERENCE_MAX: Final = 2
 
 
 def misspellings(schema: Any) -> Iterator[str]:
@@ -52,6 +53,8 @@ def _meant(keyword: str) -> str | None:
         if sorted(known) == sorted(letters):  # in a short word, swapped letters are too large a part to be near
             return meant
     candidates = [known for known in _BY_LETTERS if len(known) >= _NEAR_LETTERS_MIN]
+    # A typo barely changes a word's length: "constraints" does not mean "contains".
+    candidates = [known for known in candidates if abs(len(known) - len(letters)) <= _LENGTH_DIFFERENCE_MAX]
     close = difflib.get_close_matches(letters, candidates, n=1, cutoff=0.82)
     return _BY_LETTERS[close[0]] if close else None
 

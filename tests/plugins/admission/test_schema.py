@@ -250,6 +250,7 @@ def test_prefix_with_a_wildcard_is_refused_unless_it_is_literal():
         ("a/", {"type": "object", "discriminator": "x"}, '"discriminator", which is ignored'),
         ("a/", {"type": "object", "example": "x"}, '"example", which is ignored'),
         ("a/", {"type": "object", "note": "x"}, '"note", which is ignored'),
+        ("a/", {"type": "object", "constraints": "x"}, '"constraints", which is ignored'),
         ("a/", {"allOf": [{"properties": {"a": {"max": 1}}}]}, '"max" at /allOf/0/properties/a,'),
         ("a/", {"format": "ip4"}, "has a format that is not checked"),
     ],
