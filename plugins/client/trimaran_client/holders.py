@@ -87,7 +87,10 @@ class Holders:
             raise ClientClosed
 
     async def drain(self, ends_at: float, closers: Collection[object]) -> None:
-        """Wait until the blocks have ended, and keep the locks of those that have not. The closers cannot end theirs."""
+        """Wait until the blocks have ended, and keep the locks of those that have not.
+
+        Neither the caller nor `closers` can end theirs. Others may join `closers` during the wait, as a signal handler does.
+        """
         self._closed.add(_here())
         if not self._own() or self._is_exiting(closers):
             return
@@ -116,7 +119,8 @@ class Holders:
         return {each: user for each, user in self._users.copy().items() if user.place == here and each is not but}
 
     def _others(self, closers: Collection[object]) -> list[Holding]:
-        return [holding for holding, user in self._own().items() if user.identity not in closers]
+        waiting = [*closers, task_identity()]
+        return [holding for holding, user in self._own().items() if user.identity not in waiting]
 
     # -- after the close
 

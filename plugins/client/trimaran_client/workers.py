@@ -122,7 +122,7 @@ class Workers:
         # Last, because a job may take locks, and a leader may have started the workers.
         ends_at = max(began + DRAIN_S, anyio.current_time() + GRACE_S)
         with self.closing():
-            await self.holders.drain(ends_at, [*self.closers, task_identity()])
+            await self.holders.drain(ends_at, self.closers)
 
     def _blocks(self) -> list[Work]:
         ended = [] if (main := threading.main_thread()).is_alive() else [main]

@@ -127,6 +127,14 @@ def test_close_releases_the_block_of_its_caller(server, client, kind):
         assert not server.get_prefix("")
 
 
+def test_close_releases_the_block_of_a_second_closer(server, client, threads):
+    with client.lock("orders"):
+        closing = close_in_thread(client, threads)
+        client.close()
+        assert not server.get_prefix("")
+    closing.result(SOON_S)
+
+
 @pytest.mark.usefixtures("_impatient")
 @pytest.mark.parametrize("outlasts_ttl", [False, True])
 def test_lock_that_is_still_in_use_stays_until_it_expires(server, client, threads, monkeypatch, caplog, outlasts_ttl):
