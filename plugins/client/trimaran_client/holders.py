@@ -50,7 +50,7 @@ class Holders:
     def __init__(self) -> None:
         self._users: dict[Holding, _User] = {}
         self._closed: set[tuple[Process, object]] = set()
-        #: The calls of `wait_lost`.
+        #: The calls of `wait_lost`, and those of `take` that wait for a job.
         self._waits: dict[anyio.CancelScope, tuple[Process, object]] = {}
         self._kept: set[Holding] = set()
         self._after_kept: Callable[[], None] | None = None

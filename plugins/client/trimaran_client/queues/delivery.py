@@ -166,7 +166,8 @@ class Delivery(ClaimBlock[Job]):
                     break
                 continue
             due_at = anyio.current_time() + front.wait_s
-            with anyio.CancelScope(deadline=min(deadline, due_at)) as scope:
+            # A leader may wait here, inside a block for which a closing client waits in turn.
+            with self._workers.holders.until_closing(), anyio.CancelScope(deadline=min(deadline, due_at)) as scope:
                 await self._until_changed(front.revision)
             if scope.cancelled_caught and deadline <= due_at:
                 break

@@ -14,6 +14,7 @@ from tests.plugins.client.recipes.several import HOLDS
 from trimaran import recipes
 from trimaran_client import ClientClosed, workers
 from trimaran_client.blocking import holding
+from trimaran_client.queues.delivery import Delivery
 from trimaran_client.system import SYSTEM
 
 pytestmark = pytest.mark.anyio
@@ -115,6 +116,25 @@ def test_close_ends_a_wait_for_the_loss(server, client, threads, waited):
     is_leading = threading.Event()
     leading = threads.submit(lead)
     assert is_leading.wait(SOON_S)
+    client.close()
+    assert isinstance(leading.exception(SOON_S), ClientClosed)
+    assert not server.get_prefix("")
+
+
+def test_close_ends_a_holders_wait_for_a_job(server, client, threads, monkeypatch):
+    def lead():
+        with HOLDS["election"](client), client.work_queue("jobs").take():
+            pass
+
+    def report_wait(delivery, revision):
+        is_waiting.set()
+        return until_changed(delivery, revision)
+
+    is_waiting = threading.Event()
+    until_changed = Delivery._until_changed
+    monkeypatch.setattr(Delivery, "_until_changed", report_wait)
+    leading = threads.submit(lead)
+    assert is_waiting.wait(SOON_S)
     client.close()
     assert isinstance(leading.exception(SOON_S), ClientClosed)
     assert not server.get_prefix("")
