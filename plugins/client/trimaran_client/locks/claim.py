@@ -274,7 +274,7 @@ class Claim(Named):
         if self.is_leaving:  # its thread has just ended the block
             self._holders.end(self)
         else:
-            LOG.warning("%s is still in use, so closing the client does not release it", self._what)
+            LOG.warning("%s is still in use while its client closes, so it may stay until it expires", self._what)
 
     async def _stop_renewing(self) -> None:
         session = self.session
@@ -286,7 +286,10 @@ class Claim(Named):
     def _end_after_close(self, error: BaseException | None) -> None:
         """Its block ends without a client. Any thread may call this."""
         self._holders.end(self)
-        is_lost = not self.session.orphaned if self._kept_until is None else lease_expiry.now() >= self._kept_until
+        if self._kept_until is None:  # the close has released it, as at the interpreter's exit or a node's failure
+            is_lost = not self.session.orphaned
+        else:
+            is_lost = lease_expiry.now() >= self._kept_until
         if is_lost and error is None and not self._is_loss_known:
             raise self._loss_error(f"{self._what} is lost: its client was closed")
 
