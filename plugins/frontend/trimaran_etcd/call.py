@@ -565,13 +565,17 @@ class GrpcCall(Stream):
     def expire(self, now: float) -> None:  # noqa: ARG002 - the wheel's protocol
         """The deadline has passed."""
         if self.ended:
-            self.connection.abandon(self)
+            self.connection.abandon(self, ErrorCode.CANCEL)
             return
         self._give_up(DEADLINE_PASSED.code, DEADLINE_PASSED.text)
 
     def on_starved(self) -> None:
         if not self.ended:
             self._give_up(TOO_MANY.code, TOO_MANY.text)
+
+    def on_stalled(self) -> None:
+        self.context.log.info("call_stalled", peer=self.peer, method=self.path, unread_bytes=self.outbox_bytes)
+        Stream.on_stalled(self)
 
     def _give_up(self, code: int, text: str) -> None:
         """End the call for a reason on this side. The member is notified as if the client has cancelled it."""

@@ -222,6 +222,11 @@ class Http1Connection:
         return self._usage
 
     @property
+    def is_blocked(self) -> bool:
+        """Always: it has only one response at a time."""
+        return True
+
+    @property
     def unread_bytes(self) -> int:
         return self._unread
 

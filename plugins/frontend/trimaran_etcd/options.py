@@ -57,7 +57,8 @@ class EtcdOptions:
 
     #: --max-concurrent-streams: the limit for one connection.
     max_concurrent_streams: int = 2**32 - 1
-    #: --grpc-keepalive-min-time: pings of a client at shorter intervals end its connection.
+    #: --grpc-keepalive-min-time: pings of a client at shorter intervals end its connection. As in etcd, not on a
+    #: TLS port that also serves HTTP.
     grpc_keepalive_min_time: float = 5.0
     #: --grpc-keepalive-interval and -timeout: our pings to a silent client, and the timeout for the ACK.
     grpc_keepalive_interval: float = 2 * 60 * 60.0

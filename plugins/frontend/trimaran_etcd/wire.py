@@ -17,6 +17,7 @@ import re
 import socket
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from math import inf
 from typing import Final
 
@@ -95,6 +96,7 @@ class FrontendState:
         "handshakes",
         "held_acks",
         "limits",
+        "limits_for_any_pings",
         "on_end",
         "parse",
         "plain_site",
@@ -125,6 +127,7 @@ class FrontendState:
         self.held_acks = HeldAcks(calls)
         self.timeouts_s = timeouts_s(options)
         self.limits: Limits = options.connection_limits()
+        self.limits_for_any_pings: Limits = replace(self.limits, ping_interval_min_s=0.0)
         self.usage = SharedUsage(options.common, calls.clock)
         self.parse = parse
         self.poll = poll
@@ -140,12 +143,17 @@ class FrontendState:
         """Send the collected output of every connection. Called at the end of a turn."""
         usage = self.usage
         if usage.needs_eviction:
-            usage.evict_stalled(trio.current_time())
+            self._evict_stalled()
         dirty = self.dirty
         while dirty:
             dirty.pop().flush()
         if usage.reads.waiting or usage.range_streams.waiting:
             self._serve_waiting()
+
+    def _evict_stalled(self) -> None:
+        self.usage.evict_stalled(trio.current_time())
+        if self.usage.needs_eviction and not self.tick:
+            self.calls.set_deadline(self, EVICTION_INTERVAL_S)  # a `flush` follows, even if no client sends anything
 
     def _serve_waiting(self) -> None:
         """Waiting calls start from the queue, so that other work runs in between."""
@@ -416,6 +424,16 @@ class ClientWire:
     def _site(self) -> Site:
         return self._shared.plain_site if self._tls is None else self._shared.site
 
+    @property
+    def _limits(self) -> Limits:
+        """On a TLS port that also serves HTTP, etcd uses Go's HTTP/2 server, which has no minimum time between pings.
+
+        Source: etcd server/embed/serve.go (grpcHandlerFunc). The budget of control frames still stops a flood.
+        """
+        if self._tls is not None and self._serves is Serves.ALL:
+            return self._shared.limits_for_any_pings
+        return self._shared.limits
+
     def _first(self, data: bytes, now: float) -> None:
         """Find out the protocol from the first bytes: HTTP/2's preface is not a valid HTTP/1.1 request."""
         if self._http1 is not None:
@@ -446,7 +464,7 @@ class ClientWire:
             shared = self._shared
             site = None if self._serves is Serves.GRPC else self._site
             session = CallSession(shared.calls, self.peer, self._common_name, site)
-            self.http2 = Connection(shared.limits, shared.parse, session.accept, self._on_output, now, shared.usage)
+            self.http2 = Connection(self._limits, shared.parse, session.accept, self._on_output, now, shared.usage)
             self.http2.receive(data, now)
 
     def _after_read(self, now: float) -> None:

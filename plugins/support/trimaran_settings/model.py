@@ -506,7 +506,11 @@ class NodeSettings(_PythonOnly, total=False):
     ]
     grpc_keepalive_min_time: Annotated[
         Duration,
-        Help("Minimum time between a client's pings; a client that pings more often is disconnected.", shown="5s"),
+        Help(
+            "Minimum time between a client's pings; a client that pings more often is disconnected. "
+            "Not on a TLS port that also serves HTTP.",
+            shown="5s",
+        ),
         _FRONTEND,
     ]
     grpc_keepalive_interval: Annotated[

@@ -29,7 +29,6 @@ LIMITS = Limits(
     held_soft_bytes=200,
     held_hard_bytes=400,
     out_bytes_max=4000,
-    pending_bytes_max=500,
     deferred_requests_max=2,
     outbox_high_bytes=300,
     outbox_low_bytes=100,
@@ -146,6 +145,7 @@ class Watched:
         assert connection.held_bytes == sum(stream.held_bytes for stream in streams) >= 0
         assert self.usage.held.total == connection.held_bytes
         assert self.usage.unread.total == connection.unread_bytes
+        assert set(self.usage._waiting_streams) == {stream for stream in streams if stream.outbox_bytes}
         if connection.failed:
             assert not connection.streams
         else:

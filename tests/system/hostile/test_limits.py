@@ -107,10 +107,7 @@ ROWS: dict[str, list[float]] = {
     "one message, also after decompression": [config.MAX_REQUEST_BYTES + OVERHEAD_BYTES],
     "operations of a transaction": [config.MAX_TXN_OPS],
     "window of a stream, and of the connection": [LIMITS.stream_window_bytes, LIMITS.connection_window_bytes],
-    "responses held back by flow control, and requests queued behind them": [
-        LIMITS.pending_bytes_max,
-        LIMITS.deferred_requests_max,
-    ],
+    "requests that wait behind unread responses": [LIMITS.deferred_requests_max],
     "bytes buffered for sending": [LIMITS.out_bytes_max],
     "responses of one stream": [LIMITS.outbox_high_bytes],
     "unread responses to watch requests, and unanswered keepalives, of one stream": [
@@ -270,7 +267,7 @@ def test_cancelled_requests_leave_the_queue_of_deferred_ones() -> None:
     [bench] = benches(1, SharedLimits())
     connection = bench.connection
     connection.limits = replace(connection.limits, deferred_requests_max=2)
-    connection.wait(connection.limits.pending_bytes_max + 1)  # its client does not read
+    connection.wait(UNREPEATABLE_FACTOR * connection.usage.unread.limit)  # its client does not read
     for stream_id in (1, 3, 5):
         assert not bench.send(bench.peer.request(stream_id) + frame(f.RST_STREAM, 0, stream_id, bytes(4)))
 
@@ -351,7 +348,9 @@ def test_a_client_that_does_not_read_is_disconnected_when_others_need_the_memory
     closed = HELLO[: len(f.PREFACE)] + settings_frame(initial_window_size=0)
     deaf, other = benches(2, SharedLimits(unread_bytes_max=10_000), hello=closed)
     usage = deaf.connection.usage
-    deaf.send(deaf.peer.request(1, b"19000", BIG))
+    deaf.send(
+        deaf.peer.request(1, b"99000", BIG) + f.window_update_frame(1, 2**20)
+    )  # more than the connection's window
     deaf.clock.now = other.clock.now = deaf.clock.now + 11
     other.send(other.peer.request(1, b"9000", BIG))
     assert usage.needs_eviction
@@ -362,9 +361,10 @@ def test_a_client_that_does_not_read_is_disconnected_when_others_need_the_memory
 
 def test_a_request_deferred_behind_unread_responses_is_buffered_and_counted() -> None:
     closed = HELLO[: len(f.PREFACE)] + settings_frame(initial_window_size=0)
-    bench = Bench(Limits(pending_bytes_max=100), hello=closed)
-    bench.send(bench.peer.request(1, b"1000", BIG))
-    bench.send(bench.peer.request(3, b"7" * 500, LATER))
+    [bench] = benches(1, SharedLimits(unread_bytes_max=200), hello=closed)
+    for stream_id in (1, 3):
+        bench.send(bench.peer.request(stream_id, b"1000", BIG))
+    bench.send(bench.peer.request(5, b"7" * 500, LATER))
     assert bench.connection.held_bytes == 500
     bench.send(f.reset_frame(1, ErrorCode.CANCEL))
     assert (bench.connection.held_bytes, len(bench.member.waiting)) == (0, 1)

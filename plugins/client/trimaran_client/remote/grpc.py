@@ -47,6 +47,12 @@ _HTTP_CODES: Final = {
     503: StatusCode.UNAVAILABLE,
     504: StatusCode.UNAVAILABLE,
 }
+#: The statuses that a proxy in front of a member sends. The request may have reached the member.
+_PROXY_REASONS: Final = {
+    **dict.fromkeys((401, 403), "a proxy may have denied the request"),
+    429: "a proxy may be limiting requests",
+    **dict.fromkeys((500, 502, 503, 504), "a proxy may have got no response from the member behind it"),
+}
 _RESET_CODES: Final[dict[int, StatusCode]] = {
     ErrorCode.CANCEL: StatusCode.CANCELLED,
     ErrorCode.ENHANCE_YOUR_CALM: StatusCode.RESOURCE_EXHAUSTED,
@@ -95,7 +101,8 @@ def refusal(head: Head, url: str) -> ApiError | None:
         return None
     if head.http_status != 200:
         code = _HTTP_CODES.get(head.http_status, StatusCode.UNKNOWN)
-        return StatusError(code, f"{url} responded with HTTP {head.http_status}; it is not an etcd server")
+        reason = _PROXY_REASONS.get(head.http_status, "it is not an etcd server")
+        return StatusError(code, f"{url} responded with HTTP {head.http_status}; {reason}")
     kind = f"the content-type {head.content_type!r}" if head.content_type else "no content-type"
     return StatusError(StatusCode.UNKNOWN, f"{url} responded with {kind}; it is not an etcd server")
 

@@ -6,9 +6,9 @@ views, not copies. `accept` decides what a request means, and creates the `Strea
 Invariants
 * Every header block is decoded, even for a refused or closed stream, because HPACK state belongs to the connection.
 * The memory that all peers together can use is bounded (`shared_limits.py`), and that of one connection too:
-  `out_bytes` (the owner stops reading above `out_bytes_max`), `pending_bytes` (new requests are deferred above
-  `pending_bytes_max`), `held_bytes` (above the soft limit only the oldest incomplete message gets window credit, above
-  the hard one requests fail), one header block, and one frame of input.
+  `out_bytes` (the owner stops reading above `out_bytes_max`), `held_bytes` (above the soft limit only the oldest
+  incomplete message gets window credit, above the hard one requests fail), one header block, and one frame of input.
+* Output that waits for windows (`pending_bytes`) has only the shared limit: a proxy's connection carries many clients.
 * Besides control frames, resets have a limit: those from the peer, and those that the peer makes us send.
 Source: RFC 9113; docs/performance.md for the measurements; CVE-2023-44487, -2025-8671.
 """
@@ -77,7 +77,6 @@ class Limits(BaseLimits):
     concurrent_streams_max: int = 2**32 - 1
     held_soft_bytes: int = 8 * MIB
     held_hard_bytes: int = 32 * MIB
-    pending_bytes_max: int = 16 * MIB
     deferred_requests_max: int = 10_000
     outbox_high_bytes: int = 256 * KIB
     resets_burst: int = 1000
@@ -189,6 +188,7 @@ class Connection(BaseConnection[Stream, Limits], Generic[Head]):
         self._heavy.clear()
         self.note_unsent(0)
         self.usage.starving.pop(self, None)
+        self.usage.deferring.pop(self, None)
 
     def drain(self) -> None:
         """Start a graceful shutdown: send a GOAWAY that refuses nothing yet, and a PING to confirm receipt (6.8)."""
@@ -241,6 +241,8 @@ class Connection(BaseConnection[Stream, Limits], Generic[Head]):
     def note_unsent(self, size: int) -> None:
         """`size` bytes wait for the socket. They count as unread."""
         before = self.unread_bytes
+        if size and not self._unsent_bytes:
+            self.usage.moved(self)  # until now, the socket has accepted everything
         self._unsent_bytes = 0 if self.failed else size
         if self.unread_bytes != before:
             self.usage.unread_changed(self, before, self.unread_bytes)
@@ -259,6 +261,11 @@ class Connection(BaseConnection[Stream, Limits], Generic[Head]):
     @property
     def unread_bytes(self) -> int:
         return self.pending_bytes + self._unsent_bytes
+
+    @property
+    def is_blocked(self) -> bool:
+        """Whether output waits for the socket or for the connection's window."""
+        return bool(self._unsent_bytes or self.ready)
 
     # ---- called by streams
 
@@ -300,21 +307,13 @@ class Connection(BaseConnection[Stream, Limits], Generic[Head]):
             self.reset_stream(stream.id, ErrorCode.REFUSED_STREAM)
             return True
         self._deferred.append(stream)
+        self.usage.note_deferred(self)
         return True
 
     @property
     def _backpressured(self) -> bool:
-        """Whether requests must wait: the output buffer is full, or too much output waits for the client.
-
-        If all clients together have too much unread output, any waiting output of this client is enough. So only few of
-        many long responses are in memory at a time, which is also faster.
-        """
-        pending, unread = self.pending_bytes, self.usage.unread
-        return (
-            self.out_bytes >= self.out_bytes_max
-            or pending > self.limits.pending_bytes_max
-            or (pending > 0 and unread.total > unread.limit)
-        )
+        """Whether requests must wait: the output buffer is full, or this connection adds to a shortage of memory."""
+        return self.out_bytes >= self.out_bytes_max or (self.pending_bytes > 0 and self.usage.is_nearly_exhausted)
 
     @property
     def has_pending_work(self) -> bool:
@@ -337,10 +336,10 @@ class Connection(BaseConnection[Stream, Limits], Generic[Head]):
             self._drop(stream)
         self._count_reset()
 
-    def abandon(self, stream: Stream) -> None:
-        """Send RST_STREAM(CANCEL) for a reason on this side, such as a deadline."""
+    def abandon(self, stream: Stream, code: ErrorCode) -> None:
+        """Send RST_STREAM for a reason on this side, such as a deadline."""
         if self.streams.pop(stream.id, None) is not None:
-            self.write(reset_frame(stream.id, ErrorCode.CANCEL))
+            self.write(reset_frame(stream.id, code))
             self.note_reset(stream.id)
             self._drop(stream)
 
@@ -360,6 +359,8 @@ class Connection(BaseConnection[Stream, Limits], Generic[Head]):
                 started = True
                 if self.ready and self.send_window > 0:
                     break  # its response goes first
+        if deferred:
+            self.usage.note_deferred(self)
         return started
 
     # ---- receiving: the flat loop

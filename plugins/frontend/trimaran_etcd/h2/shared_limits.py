@@ -12,6 +12,9 @@ The size of a response is known only once it exists. If a read's response does n
 repeated in its turn (`turns.py`); meanwhile it holds only its request. Other responses, such as those of writes and
 watches, cannot be made again, so they may exceed the limit by UNREPEATABLE_FACTOR.
 
+A proxy sends many clients over one connection. So a stream that is not read is reset alone, and a connection is ended
+only if it takes no output at all.
+
 To end another connection's stream during its own work would corrupt that connection. So the methods here only note that
 memory is needed, and the owner calls `evict_stalled` between two pieces of work.
 """
@@ -21,7 +24,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 from itertools import islice
-from typing import Any, Final, Protocol
+from typing import Any, Final, Protocol, cast
 
 from trimaran.hooks.frontend import FairQuota
 from trimaran_etcd.h2.turns import Turns, WaitingCall
@@ -34,6 +37,8 @@ MIB: Final = 1024 * 1024
 PRIORITY_REQUESTS: Final = 4
 #: A connection makes progress when it has read this much of its output; a byte a second does not count.
 MOVED_BYTES: Final = 64 * 1024
+#: The same for a stream. It is less than the default window of 65,535 bytes, so that each window counts.
+STREAM_MOVED_BYTES: Final = MOVED_BYTES // 2
 #: No response is refused until the unread ones exceed their limit by this factor.
 UNREPEATABLE_FACTOR: Final = 8
 #: A read with a response up to this size does not wait behind large ones.
@@ -71,6 +76,11 @@ class LimitedConnection(Protocol):
     @property
     def unread_bytes(self) -> int: ...
 
+    @property
+    def is_blocked(self) -> bool:
+        """Whether its unread output waits for the whole connection, and not just for the windows of single streams."""
+        ...
+
     def feed(self, stream: Any) -> None:
         """Give one of its requests more window credit."""
         ...
@@ -93,6 +103,23 @@ class PartialRequest(Protocol):
         ...
 
 
+class UnreadStream(Protocol):
+    """An HTTP/2 stream with waiting output."""
+
+    @property
+    def connection(self) -> LimitedConnection: ...
+
+    def on_stalled(self) -> None:
+        """Reset the stream: it is not being read, and its memory is needed."""
+        ...
+
+
+class DeferringConnection(Protocol):
+    def pump(self) -> None:
+        """Start its deferred requests."""
+        ...
+
+
 class SharedUsage:
     """Connections read `held`, `unread` and `streams`, and report their own use.
 
@@ -106,6 +133,8 @@ class SharedUsage:
         "_excess_bytes",
         "_limits",
         "_waiting",
+        "_waiting_streams",
+        "deferring",
         "held",
         "needs_eviction",
         "now",
@@ -138,6 +167,9 @@ class SharedUsage:
         #: Connections with streams that get no window credit because of other connections.
         self.starving: dict[LimitedConnection, None] = {}
         self._waiting: dict[LimitedConnection, float] = {}
+        self._waiting_streams: dict[UnreadStream, float] = {}
+        #: Connections whose requests wait while `is_nearly_exhausted`.
+        self.deferring: dict[DeferringConnection, None] = {}
 
     def refuses_held(self, held: int) -> bool:
         """Whether a connection that has reported `held` bytes uses too much."""
@@ -161,7 +193,26 @@ class SharedUsage:
         self.needs_eviction = True
         if more <= SHORT_RESPONSE_BYTES and not self._exhausted:
             return False
+        if self._is_share_of_stream(more):
+            return False
         return (unread + more) * (self.unread.users + (unread == 0)) > self.unread.limit
+
+    def _is_share_of_stream(self, size: int) -> bool:
+        """Whether a response is within an equal share among streams. It then passes slow readers on its connection."""
+        limit = self.unread.limit
+        has_room = self.unread.total + size <= 2 * limit + self._excess_bytes
+        return has_room and size * (len(self._waiting_streams) + 1) <= limit
+
+    @property
+    def is_nearly_exhausted(self) -> bool:
+        """Whether new requests must wait. The other half is for those in progress, whose writes are applied anyway."""
+        return self.unread.total > UNREPEATABLE_FACTOR * self.unread.limit // 2 + self._excess_bytes
+
+    def note_deferred(self, connection: DeferringConnection) -> None:
+        """The memory may be freed by other connections, so `evict_stalled` resumes this one."""
+        if self.is_nearly_exhausted:
+            self.deferring[connection] = None
+            self.needs_eviction = True
 
     @property
     def _exhausted(self) -> bool:
@@ -223,8 +274,22 @@ class SharedUsage:
         if self._waiting.pop(connection, None) is not None:
             self._waiting[connection] = self._time()
 
+    def stream_waits(self, stream: UnreadStream) -> None:
+        if stream not in self._waiting_streams:
+            self._waiting_streams[stream] = self._time()
+
+    def stream_moved(self, stream: UnreadStream) -> None:
+        if self._waiting_streams.pop(stream, None) is not None:
+            self._waiting_streams[stream] = self._time()
+
+    def stream_emptied(self, stream: UnreadStream) -> None:
+        self._waiting_streams.pop(stream, None)
+
     def evict_stalled(self, now: float) -> None:
-        """End requests and responses without progress, oldest first, until usage is below the limits."""
+        """End requests and responses without progress, oldest first, until usage is below the limits.
+
+        `needs_eviction` stays set while requests are deferred: the owner must then call this again soon.
+        """
         self.needs_eviction = False
         self.now = now
         before = now - self._limits.stalled_after
@@ -234,16 +299,52 @@ class SharedUsage:
                 break
             del self._begun[stream]
             stream.on_starved()
+        self._evict_unread(before)
+        if self.range_streams.waiting:
+            self._evict_range_streams(before)
+        if self.deferring:
+            self._resume_deferred()
+
+    def _evict_unread(self, before: float) -> None:
         while self._waiting and 2 * self.unread.total > self.unread.limit:
             connection, since = next(iter(self._waiting.items()))
             if since > before:
                 break
             self._evict(connection)
-        if self.range_streams.waiting:
-            for call in list(self.range_streams.started):
-                if self._waiting.get(call.connection, now) <= before:
-                    self._evict(call.connection)
+        while self._waiting_streams and 2 * self.unread.total > self.unread.limit:
+            stream, since = next(iter(self._waiting_streams.items()))
+            if since > before:
+                break
+            self._evict_stream(stream)
+
+    def _evict_range_streams(self, before: float) -> None:
+        for call in list(self.range_streams.started):
+            if self._waiting.get(call.connection, self.now) <= before:
+                self._evict(call.connection)
+            stream = cast("UnreadStream", call)  # only gRPC calls wait for a place
+            if self._waiting_streams.get(stream, self.now) <= before:
+                self._evict_stream(stream)
 
     def _evict(self, connection: LimitedConnection) -> None:
         del self._waiting[connection]
-        connection.fail(ErrorCode.ENHANCE_YOUR_CALM, "responses are not being read, and other clients need the memory")
+        if connection.is_blocked:
+            text = "responses are not being read, and other clients need the memory"
+            connection.fail(ErrorCode.ENHANCE_YOUR_CALM, text)
+        else:
+            self._waiting[connection] = self.now  # only some of its streams have stalled
+
+    def _evict_stream(self, stream: UnreadStream) -> None:
+        del self._waiting_streams[stream]
+        if stream.connection.is_blocked:
+            self._waiting_streams[stream] = self.now  # on a slow link, its reader may still be waiting for the data
+        else:
+            stream.on_stalled()
+
+    def _resume_deferred(self) -> None:
+        if self.is_nearly_exhausted:
+            self.needs_eviction = True
+            return
+        deferring = self.deferring
+        self.deferring = {}
+        for connection in deferring:
+            connection.pump()

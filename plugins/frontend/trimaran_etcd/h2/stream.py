@@ -15,6 +15,7 @@ from collections import deque
 from typing import TYPE_CHECKING, Any, Final
 
 from trimaran.api.long_message import LongMessage
+from trimaran_etcd.h2.shared_limits import STREAM_MOVED_BYTES
 from trimaran_h2.connection import Outbox
 from trimaran_h2.frames import DATA, FRAME_BYTES_DEFAULT, FRAME_HEAD, ErrorCode, reset_frame
 
@@ -36,6 +37,7 @@ class Stream:
         "ended",
         "held_bytes",
         "id",
+        "moved_bytes",
         "outbox",
         "outbox_bytes",
         "remote_closed",
@@ -80,6 +82,11 @@ class Stream:
     def on_starved(self) -> None:
         """End the request: it has been arriving for too long, and its memory is needed."""
 
+    def on_stalled(self) -> None:
+        """Reset the stream: it is not being read, and its memory is needed."""
+        # etcd's clients resume a watch after this code. ENHANCE_YOUR_CALM and CANCEL would end it for good.
+        self.connection.abandon(self, ErrorCode.INTERNAL_ERROR)
+
     # Called by the layer above.
 
     def queue(self, data: bytes, prefix: bytes = b"") -> bool:
@@ -105,9 +112,7 @@ class Stream:
             if prefix:
                 self._append_to_outbox(prefix)
             self._append_to_outbox(data)
-            self.outbox_bytes += size
-            connection.wait(size)
-            connection.pump_stream(self)
+            self._note_queued(size)
         if self.outbox_bytes <= connection.limits.outbox_high_bytes:
             return True
         self.waiting = True
@@ -118,14 +123,21 @@ class Stream:
         size = len(prefix) + message.size
         self._append_to_outbox(prefix)
         self.source = message
+        self._note_queued(size)
+
+    def _note_queued(self, size: int) -> None:
+        connection = self.connection
         self.outbox_bytes += size
-        self.connection.wait(size)
-        self.connection.pump_stream(self)
+        connection.wait(size)
+        connection.pump_stream(self)
+        if self.outbox_bytes:
+            connection.usage.stream_waits(self)
 
     def _append_to_outbox(self, data: bytes) -> None:
         outbox = self.outbox
         if outbox is None:
             outbox = self.outbox = deque()
+            self.moved_bytes = 0  # set only here, because most streams never have an outbox
         if len(data) >= JOINED_BYTES:
             outbox.append(memoryview(data))
         elif outbox and isinstance(outbox[-1], bytearray) and len(outbox[-1]) < FRAME_BYTES_DEFAULT:
@@ -154,14 +166,25 @@ class Stream:
         connection.note_moved(size)
         self.send_window -= size
         self.outbox_bytes -= size
-        if self.outbox_bytes == 0 and self.trailers is not None:
+        if self.outbox_bytes:
+            self._note_moved(size)
+            return
+        connection.usage.stream_emptied(self)
+        if self.trailers is not None:
             connection.write(self.trailers)
             self._close()
+
+    def _note_moved(self, size: int) -> None:
+        self.moved_bytes += size
+        if self.moved_bytes >= STREAM_MOVED_BYTES:
+            self.moved_bytes = 0
+            self.connection.usage.stream_moved(self)
 
     def forget_output(self) -> None:
         """Drop the waiting output."""
         if self.outbox_bytes:
             self.connection.wait(-self.outbox_bytes)
+            self.connection.usage.stream_emptied(self)
             self.outbox_bytes = 0
             if self.source is not None:
                 self.source.clear()

@@ -10,6 +10,7 @@ from tests.plugins.frontend.etcd.peer import HELLO, Bench, data_of, message
 from tests.plugins.frontend.etcd.peer import settings as settings_frame
 from trimaran.api.long_message import PART_BYTES
 from trimaran_etcd.h2.connection import Limits
+from trimaran_etcd.h2.shared_limits import SharedLimits, SharedUsage
 from trimaran_h2 import frames as f
 from trimaran_h2.frames import ErrorCode, frame
 
@@ -18,6 +19,12 @@ PREFACE = HELLO[: len(f.PREFACE)]
 
 def small_windows(size: int, **limits: Any) -> Bench:
     return Bench(Limits(**limits), hello=PREFACE + settings_frame(initial_window_size=size))
+
+
+def short_of_memory(**limits: Any) -> Bench:
+    """Its windows are closed. It defers requests above 10,000 unread bytes, not counting the first response."""
+    usage = SharedUsage(SharedLimits(unread_bytes_max=2500))
+    return Bench(Limits(**limits), hello=PREFACE + settings_frame(initial_window_size=0), usage=usage)
 
 
 def test_response_longer_than_the_stream_window_waits_for_its_updates() -> None:
@@ -170,20 +177,22 @@ def test_incomplete_messages_past_the_hard_limit_fail() -> None:
 
 def test_requests_are_deferred_while_too_many_responses_are_pending() -> None:
     """For a client that sends requests and never opens its windows, the server keeps only a limited amount."""
-    bench = small_windows(0, pending_bytes_max=10_000)
+    bench = short_of_memory()
     for number in range(100):
         bench.send(bench.peer.request(2 * number + 1, b"4000", "/test.Echo/Big"))
-    assert bench.connection.pending_bytes == 3 * 4005
+    assert bench.connection.pending_bytes == 4 * 4005
     for number in range(100):
         responses = bench.send(f.window_update_frame(2 * number + 1, 5000) + f.window_update_frame(0, 5000))
         assert data_of(responses, 2 * number + 1) == message(b"x" * 4000)
-        assert bench.connection.pending_bytes <= 10_000 + 4005
+        assert bench.connection.pending_bytes <= 10_000 + 2 * 4005
     assert not bench.connection.streams
 
 
 def test_deferred_requests_start_when_the_others_are_reset() -> None:
-    bench = small_windows(0, pending_bytes_max=1000)
-    bench.send(bench.peer.request(1, b"4000", "/test.Echo/Big") + bench.peer.request(3, b"1", "/test.Echo/Later"))
+    bench = short_of_memory()
+    for stream_id in (1, 3):
+        bench.send(bench.peer.request(stream_id, b"11000", "/test.Echo/Big"))
+    bench.send(bench.peer.request(5, b"1", "/test.Echo/Later"))
     assert bench.member.waiting == []
     bench.send(f.reset_frame(1, ErrorCode.CANCEL))
     assert len(bench.member.waiting) == 1
@@ -206,12 +215,12 @@ def test_long_responses_are_built_one_at_a_time_as_the_socket_drains() -> None:
 
 
 def test_deferred_requests_are_bounded() -> None:
-    bench = small_windows(0, pending_bytes_max=1000, deferred_requests_max=2)
+    bench = short_of_memory(deferred_requests_max=2)
     responses = []
-    for stream_id in (1, 3, 5, 7):
-        responses += bench.send(bench.peer.request(stream_id, b"4000", "/test.Echo/Big"))
+    for stream_id in (1, 3, 5, 7, 9):
+        responses += bench.send(bench.peer.request(stream_id, b"11000", "/test.Echo/Big"))
     refused = [response for response in responses if response.kind == f.RST_STREAM]
-    assert [(reset.stream_id, reset.code) for reset in refused] == [(7, ErrorCode.REFUSED_STREAM)]
+    assert [(reset.stream_id, reset.code) for reset in refused] == [(9, ErrorCode.REFUSED_STREAM)]
 
 
 def test_output_for_the_socket_is_bounded_whatever_the_windows_allow() -> None:

@@ -213,7 +213,7 @@ def test_range_streams_take_turns_and_a_stalled_one_is_evicted(client, member, u
     member.waiting[0].send(b"chunk")
     bystander = client("/test.Echo/Big", b"10")
     usage.evict_stalled(stalled.clock.now + 11)
-    assert (stalled.connection.failed, bystander.connection.failed) == (True, False)
+    assert (list(stalled.connection.streams), list(bystander.connection.streams)) == ([], [1])
     usage.range_streams.start_next()
     assert len(member.waiting) == shared_limits.RANGE_STREAMS_MAX + 1
 
@@ -325,4 +325,4 @@ def test_a_waiting_list_displaces_a_client_that_does_not_read(server, name):
         deaf.send(request(1, RANGE, EVERYTHING.SerializeToString()))
         deaf.until(lambda: any(frame.kind == f.HEADERS for frame in deaf.frames))
         assert len(LISTS[name](server)) == KEYS
-        assert deaf.goaway() is f.ErrorCode.ENHANCE_YOUR_CALM
+        deaf.until(lambda: any(frame.kind == f.RST_STREAM for frame in deaf.frames))

@@ -14,7 +14,7 @@ from trimaran_etcd.options import EtcdOptions
 def test_a_server_accepts_limits_in_exponent_notation(tmp_path: Path) -> None:
     """TOML reads 1e7 as a float, and compiled code requires an int."""
     config = tmp_path / "trimaran.toml"
-    config.write_text("[plugins.frontend.etcd.limits]\npending_bytes_max = 1e7\nout_bytes_max = 1e6\n")
+    config.write_text("[plugins.frontend.etcd.limits]\nheld_soft_bytes = 1e7\nout_bytes_max = 1e6\n")
     with running(trimaran(tmp_path, f"--config-file={config}")) as server, connect_blocking(server.url) as client:
         client.put("key", b"value")
         assert client.get("key").value == b"value"

@@ -161,7 +161,7 @@ def test_slow_reader_causes_bounded_buffering_and_pauses_reading() -> None:
     """CVE-2019-9517: a client with huge windows sends requests and does not read."""
 
     async def main() -> None:
-        limits = Limits(pending_bytes_max=1_000_000, out_bytes_max=200_000)
+        limits = Limits(out_bytes_max=200_000)
         options = EtcdOptions(limits=limits)
         wide = settings_frame(initial_window_size=2**31 - 1) + f.window_update_frame(0, 2**31 - 1 - 65_535)
         async with serving(EchoMember(), options=options) as frontend, connected(frontend, PREFACE + wide) as client:
