@@ -152,12 +152,14 @@ class FrontendOptions:
     """The kernel's settings for a frontend. `options` is the plugin's own table, as an `options_type` object.
 
     `pages` are for frontends with HTTP. Calls from these pages use the `methods` of the last one.
+    `advertised_urls` are the member's `advertise_client_urls`.
     """
 
     urls: Sequence[str]
     tls: TlsFiles = TlsFiles()
     options: Any = None
     pages: Sequence[Pages] = ()
+    advertised_urls: Sequence[str] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -26,6 +26,7 @@ from trimaran.platforms import resource
 from trimaran_etcd.context import CallContext
 from trimaran_etcd.dates import Dates
 from trimaran_etcd.deadlines import DeadlineWheel
+from trimaran_etcd.gateway.origins import Origins, host_name
 from trimaran_etcd.gateway.queue import SliceQueue
 from trimaran_etcd.gateway.site import Site, SiteMetrics
 from trimaran_etcd.grpc import head_parser
@@ -72,6 +73,7 @@ class EtcdFrontend:
         pages: Sequence[Pages] = (),
         tracing: Tracing | None = None,
         *,
+        advertised_urls: Sequence[str] = (),
         make_poll: Callable[..., Poll] = Poll,
     ) -> None:
         """`make_poll` takes the arguments of Poll. The simulator passes one for its own sockets and clock."""
@@ -92,6 +94,9 @@ class EtcdFrontend:
         self._revocation_versions: list[int] = []
         self._accept_loops: trio.Nursery | None = None
         self._options = options or EtcdOptions()
+        names = [host_name(url) for url in (*advertised_urls, *(each.url for each in listeners))]
+        names += [name.lower() for name in self._options.host_whitelist if name != "*"]
+        self._origins = Origins(self._options.origins, filter(None, names))
         self._pages = pages
         self._tracing = tracing
         self._make_poll = make_poll
@@ -142,7 +147,7 @@ class EtcdFrontend:
                 served = self._served
                 shown = frozenset(path for each in self._pages for path in ("/", *each.pages))
                 own = self._pages[-1].methods if self._pages else None
-                parse = head_parser(served.methods, shown, own, self._calls)
+                parse = head_parser(served.methods, shown, own, self._calls, self._origins)
                 site, probes = self._make_sites()
                 self._shared = shared = FrontendState(
                     self._context, self._options, parse, poll, self._ended, site, probes, handshakes
@@ -314,8 +319,8 @@ class EtcdFrontend:
         metrics = SiteMetrics(self._calls, self._checks, self._exposition.text)
         dates = Dates()
         return (
-            Site(served, self._context, options.origins, options.enable_grpc_gateway, self._pages, dates, metrics),
-            Site(served, self._context, (), gateway=False, date=dates, metrics=metrics, probes_only=True),
+            Site(served, self._context, self._origins, options.enable_grpc_gateway, self._pages, dates, metrics),
+            Site(served, self._context, self._origins, gateway=False, date=dates, metrics=metrics, probes_only=True),
         )
 
     # ---- metrics

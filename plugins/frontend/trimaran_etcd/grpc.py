@@ -15,7 +15,8 @@ from trimaran.api.advice import ADVICE_FIELD, AdvisedText
 from trimaran.api.call import Method
 from trimaran.api.errors import ApiError, StatusCode, StatusError
 from trimaran.api.gotext import quote
-from trimaran_etcd.gateway.routes import is_own, is_page
+from trimaran_etcd.gateway.origins import Origins, is_own
+from trimaran_etcd.gateway.routes import is_page
 from trimaran_etcd.h2.headers import malformed
 from trimaran_etcd.metrics.calls import CallMetrics, MethodMetrics
 from trimaran_h2.headers import Fields, list_bytes, literal
@@ -81,6 +82,7 @@ def head_parser(
     pages: Collection[str] = (),
     own: Mapping[str, Method] | None = None,
     metrics: CallMetrics | None = None,
+    origins: Origins | None = None,
 ) -> Callable[[Fields], RequestHead]:
     """Makes the function that turns request headers into a RequestHead, for a table of methods and the paths of pages.
 
@@ -89,6 +91,7 @@ def head_parser(
     """
     own = methods if own is None else own
     metrics = metrics or CallMetrics()
+    allowed = origins or Origins()
     services = frozenset(path[1:].rpartition("/")[0] for path in methods)
 
     def parse(fields: Fields) -> RequestHead:
@@ -115,7 +118,11 @@ def head_parser(
             length = int(metadata.get("content-length", "-1"))
             units = list_bytes(fields) // HEAVY_BYTES
             return RequestHead(path, metadata, content_length=length, units=units, web=WebHead(pseudo[":method"]))
-        offered = own if is_own(metadata, pseudo.get(":authority", "")) else methods
+        host = pseudo.get(":authority") or metadata.get("host", "")
+        # A script can make a gRPC call too, over TLS or through a proxy.
+        if "origin" in metadata and (reason := allowed.refusal(metadata, host)):
+            return RequestHead(path, metadata, refusal=Refusal(403, StatusError(StatusCode.PERMISSION_DENIED, reason)))
+        offered = own if is_own(metadata, host) else methods
         refusal = _refusal(fields, pseudo, metadata) or _unimplemented(path, metadata, offered, services)
         if refusal is not None:
             return RequestHead(path, metadata, refusal=refusal)

@@ -77,8 +77,8 @@ class EtcdOptions:
     #: Timeout of an HTTP/1.1 connection without a request, and for receiving a request's body, unless that is a stream.
     http_idle_timeout: float = 300.0
     http_body_timeout: float = 60.0
-    #: --cors: origins whose pages may read responses, separated by commas; "*" for any.
-    cors: str = "*"
+    #: --cors: origins whose pages may call the member, besides its own, separated by commas; "*" for any.
+    cors: str = ""
     #: --host-whitelist: allowed host names for HTTP without TLS; "*" for any.
     host_whitelist: Sequence[str] = ("*",)
     #: --enable-grpc-gateway: whether /v3/ is served.

@@ -38,7 +38,7 @@ def open_frontend(served: Served, options: FrontendOptions) -> Frontend:
     for serves in (Serves.HTTP, Serves.METRICS):
         if urls := [listener.url for listener in listeners if listener.serves is serves]:
             served.log.info("listening", serves=serves.value, urls=urls)
-    return EtcdFrontend(served, listeners, own, pages, tracing)
+    return EtcdFrontend(served, listeners, own, pages, tracing, advertised_urls=options.advertised_urls)
 
 
 def check_frontend(options: FrontendOptions) -> None:

@@ -527,7 +527,11 @@ class NodeSettings(_PythonOnly, total=False):
         Help("Permissions of the unix:// sockets for clients; 0660 also admits the group.", shown="0600"),
         _FRONTEND,
     ]
-    cors: Annotated[Text, Help("Comma-separated origins allowed by CORS; * for any.", shown="*"), _FRONTEND]
+    cors: Annotated[
+        Text,
+        Help("Comma-separated origins whose web pages may call this member, besides its own; * for any."),
+        _FRONTEND,
+    ]
     host_whitelist: Annotated[
         Text,
         Help(

@@ -9,6 +9,7 @@ exchange.py    a request and its response, for both HTTP versions
 call.py        an exchange as a `Call` of the member
 health.py      /health, /livez, /readyz
 menu.py        the views that pages plugins add to the console
+origins.py     which web pages may call the member
 site.py        selects the response for a request; CORS
 
 Pure: no socket, clock or trio; `http1.py` and `h2web.py` in the parent package transport the bytes.

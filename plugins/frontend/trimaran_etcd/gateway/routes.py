@@ -101,11 +101,3 @@ def is_page(path: str) -> bool:
         or plain in CHECKS
         or bool(moved(plain))
     )
-
-
-def is_own(headers: Mapping[str, str], host: str) -> bool:
-    """Whether a browser makes this call from a page of this member. Scripts cannot forge these headers."""
-    if headers.get("sec-fetch-site") == "same-origin":
-        return True
-    # Browsers send that header only to servers with https, and to their own machine.
-    return bool(host) and headers.get("origin", "").partition("://")[2].lower() == host.lower()

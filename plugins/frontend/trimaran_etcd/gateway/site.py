@@ -11,7 +11,7 @@ from copy import copy
 from dataclasses import replace
 from html import escape
 from typing import Final, NamedTuple
-from urllib.parse import quote, urlsplit
+from urllib.parse import quote
 
 from trimaran.api.errors import StatusCode
 from trimaran.hooks.frontend import SECRET_SETTINGS, Served
@@ -22,6 +22,7 @@ from trimaran_etcd.gateway.call import JsonCall
 from trimaran_etcd.gateway.exchange import JSON, NOSNIFF, TEXT, Exchange, Fields, FixedResponse, Request, ResponseSink
 from trimaran_etcd.gateway.health import RANGE, HealthPage
 from trimaran_etcd.gateway.mapping import dumps
+from trimaran_etcd.gateway.origins import ANY_ORIGIN, Origins, host_name, is_own
 from trimaran_etcd.gateway.routes import (
     CHECKS,
     HEALTH,
@@ -30,7 +31,6 @@ from trimaran_etcd.gateway.routes import (
     VARIABLES,
     VERSION,
     canonical,
-    is_own,
     make_routes,
     moved,
 )
@@ -40,7 +40,6 @@ from trimaran_etcd.metrics.checks import CheckMetrics
 from trimaran_etcd.metrics.exposition import CONTENT_TYPE
 from trimaran_support.secrets import HIDDEN, without_secrets
 
-ANY_ORIGIN: Final = "*"
 _ALLOWED: Final = (
     ("access-control-allow-methods", "POST, GET, OPTIONS, PUT, DELETE"),
     ("access-control-allow-headers", "accept, content-type, authorization"),
@@ -68,14 +67,14 @@ class Site:
         self,
         served: Served,
         context: CallContext,
-        origins: Collection[str] = (ANY_ORIGIN,),
+        origins: Origins | None = None,
         gateway: bool = True,
         pages: Sequence[Pages] = (),
         date: Callable[[], str] = lambda: "",
         metrics: SiteMetrics | None = None,
         probes_only: bool = False,
     ) -> None:
-        """`origins` are those that CORS allows. Without `gateway` there are only pages. `pages` are from plugins.
+        """Without `gateway` there are only pages. `pages` are from plugins.
 
         `date` returns the Date header of a response, or "" for none. Without `metrics`, /metrics is empty.
         `probes_only` serves only /metrics and the health pages.
@@ -85,7 +84,7 @@ class Site:
         self.context = context
         self.date = date
         self._served = served
-        self._origins = frozenset(origins)
+        self._origins = origins or Origins()
         self._routes = make_routes(served.methods, metrics.calls) if gateway else {}
         self._gateway = gateway
         self._hosts: Collection[str] = ()
@@ -116,6 +115,11 @@ class Site:
         shown = self._shown.get(request.path)
         if shown is not None and request.method in ("GET", "HEAD"):
             return FixedResponse(sink, 200, (("content-type", shown.content_type), *shown.fields), shown.body)
+        # The static files above hold no data. A refused console needs its scripts to show the reason.
+        if refusal := self._origins.refusal(request.headers, request.headers.get("host", "")):
+            return FixedResponse(
+                sink, 403, (("content-type", JSON),), error_body(StatusCode.PERMISSION_DENIED, refusal)
+            )
         fields = self._cors(request.headers.get("origin", ""))
         if request.path == "/" and self._start and "text/html" in request.headers.get("accept", ""):
             return _redirect(sink, request, fields, self._start)
@@ -151,9 +155,9 @@ class Site:
         return JsonCall(self.context, route, request, sink, fields)
 
     def _cors(self, origin: str) -> Fields:
-        if ANY_ORIGIN in self._origins:
+        if ANY_ORIGIN in self._origins.listed:
             return (*_ALLOWED, ("access-control-allow-origin", ANY_ORIGIN))
-        if origin and origin in self._origins:
+        if origin and origin in self._origins.listed:
             return (*_ALLOWED, ("access-control-allow-origin", origin), ("vary", "origin"))
         return ()
 
@@ -211,10 +215,7 @@ def _public(setting: str, value: str) -> str:
 
 def _host(request: Request) -> str:
     """The name in the Host header, without its port."""
-    try:
-        return urlsplit(f"//{request.headers.get('host', '')}").hostname or ""
-    except ValueError:
-        return ""
+    return host_name(f"//{request.headers.get('host', '')}")
 
 
 def _redirect(sink: ResponseSink, request: Request, fields: Fields, path: str) -> FixedResponse:

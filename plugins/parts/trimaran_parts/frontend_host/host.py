@@ -37,15 +37,17 @@ class FrontendHost:
                 import_module("trimaran_parts.callers.clients")
 
     def open(self, node: Node) -> None:
+        config = self._config
         pages = self._open_pages(node)
         for plugin, values, urls in self._selected:
-            options = FrontendOptions(list(urls), self._config.client_tls, make_options(plugin, values), pages)
+            own = make_options(plugin, values)
+            options = FrontendOptions(list(urls), config.client_tls, own, pages, config.advertise_client_urls)
             frontend = plugin.open(node, options)
             self._closing.callback(frontend.close)
             node.frontends.append(frontend)
             if isinstance(frontend, _FollowsAuth):
                 node.pipeline.callers.guard(frontend)
-            if len(self._config.frontends) > 1:
+            if len(config.frontends) > 1:
                 node.log.info("listening", frontend=plugin.name, urls=list(frontend.urls))
 
     def close(self) -> None:

@@ -173,7 +173,7 @@ def test_a_member_refuses_writes_from_a_read_only_console(
 
 
 @pytest.mark.parametrize(
-    "headers", [{"Origin": "{url}"}, {"Sec-Fetch-Site": "same-origin", "Origin": "http://proxied"}]
+    "headers", [{"Origin": "{url}"}, {"Sec-Fetch-Site": "same-origin", "Origin": "https://proxied"}]
 )
 def test_console_calls_are_identified_by_headers_that_scripts_cannot_forge(
     gateway: Gateway, headers: dict[str, str]
@@ -184,9 +184,7 @@ def test_console_calls_are_identified_by_headers_that_scripts_cannot_forge(
 
 
 def test_other_clients_can_still_write(gateway: Gateway) -> None:
-    gateway.call(
-        "kv/put", {"Origin": "http://elsewhere", "Sec-Fetch-Site": "cross-site"}, key=b64(b"a"), value=b64(b"b")
-    )
+    gateway.call("kv/put", key=b64(b"a"), value=b64(b"b"))
     assert gateway.get(b"a") == b"b"
 
 

@@ -7,6 +7,7 @@ import h11
 from tests.plugins.frontend.etcd.peer import EchoMember
 from trimaran_etcd.context import OVERHEAD_BYTES, CallContext
 from trimaran_etcd.deadlines import DeadlineWheel
+from trimaran_etcd.gateway.origins import Origins
 from trimaran_etcd.gateway.queue import SliceQueue
 from trimaran_etcd.gateway.site import Site
 from trimaran_etcd.h2.shared_limits import SharedLimits, SharedUsage
@@ -17,14 +18,18 @@ RECEIVE_BYTES_MAX = 2 * 1024 * 1024
 
 class Bench:
     def __init__(
-        self, member: EchoMember, usage: SharedUsage | None = None, methods: tuple[str, ...] = ("GET",)
+        self,
+        member: EchoMember,
+        usage: SharedUsage | None = None,
+        methods: tuple[str, ...] = ("GET",),
+        origins: Origins | None = None,
     ) -> None:
         self.now = 1000.0
         self.wheel = DeadlineWheel()
         self.queue = SliceQueue()
         request_bytes = RECEIVE_BYTES_MAX - OVERHEAD_BYTES
         context = CallContext(member.log, request_bytes, self.wheel, lambda: self.now, lambda: None, self.queue)
-        self.site = Site(member, context)
+        self.site = Site(member, context, origins)
         self.usage = usage or SharedUsage(SharedLimits())
         self.connection = self.connect()
         self._client = h11.Connection(h11.CLIENT)

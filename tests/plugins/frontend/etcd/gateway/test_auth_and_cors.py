@@ -19,6 +19,7 @@ from tests.plugins.frontend.etcd.peer import EchoMember
 from tests.servers import ETCD, Server, etcd, require_tool, running, trimaran
 from trimaran.api.call import Call, Method
 from trimaran.hooks.auth import CertificateName
+from trimaran_etcd.gateway.origins import Origins
 
 
 @pytest.fixture(params=["trimaran", ETCD])
@@ -118,17 +119,22 @@ def test_a_client_certificate_does_not_authenticate_a_cross_origin_request(field
         call.reply(b"")
 
     member.methods = {"/etcdserverpb.KV/Range": Method("/etcdserverpb.KV/Range", False, False, note)}
-    bench = Bench(member)
+    bench = Bench(member, origins=Origins(["*"]))
     bench.connection = bench.connect(CertificateName("alice", ["payments"]))
     head = f"POST /v3/kv/range HTTP/1.1\r\nhost: member.example:2379\r\n{fields}content-length: 2\r\n\r\n"
     bench.send(head.encode() + b"{}")
     assert seen == [(caller, ("payments",) if caller else ())]
 
 
-def test_any_origin_may_read_responses_by_default(either: Server) -> None:
-    response = ask(either, "/v3/kv/range", {"key": b64("a")}, Origin="http://page.example")
-    assert response.fields["access-control-allow-origin"] == "*"
-    preflight = ask(either, "/v3/kv/range", None, "OPTIONS", Origin="http://page.example")
+@pytest.mark.parametrize("kind", ["trimaran", ETCD])
+def test_cors_can_allow_any_origin(kind: str, tmp_path: Path) -> None:
+    if kind == "etcd":
+        require_tool("etcd")
+    make = trimaran if kind == "trimaran" else etcd
+    with running(make(tmp_path, "--cors", "*")) as server:
+        response = ask(server, "/v3/kv/range", {"key": b64("a")}, Origin="http://page.example")
+        preflight = ask(server, "/v3/kv/range", None, "OPTIONS", Origin="http://page.example")
+    assert (response.status, response.fields["access-control-allow-origin"]) == (200, "*")
     assert preflight.status == 200
     assert "authorization" in preflight.fields["access-control-allow-headers"]
     assert "POST" in preflight.fields["access-control-allow-methods"]
