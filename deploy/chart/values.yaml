@@ -105,11 +105,12 @@ recovery:
 
 # Admits only members to the peer port, and only this release's pods and `clients` to the client port.
 networkPolicy:
-  enabled: false
-  # Entries of a NetworkPolicy's `from`, such as {podSelector: {matchLabels: {app: patroni}}}.
-  clients: []
-  # The same for the metrics port.
-  metrics: []
+  enabled: true
+  # Entries of a NetworkPolicy's `from`, such as {podSelector: {matchLabels: {app: patroni}}}. A list replaces this default,
+  # which is every pod in the release's namespace.
+  clients: [{podSelector: {}}]
+  # The same for the metrics port, which serves no keys. Without a list, it is open to everyone.
+  metrics: null
 
 serviceAccount:
   create: false

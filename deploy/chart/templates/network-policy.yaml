@@ -18,8 +18,10 @@ spec:
     - ports: [{port: 2380}]
       from: [{podSelector: {{ toJson $members }}}]
     {{- end }}
-    {{- with .Values.networkPolicy.metrics }}
+    {{- if .Values.networkPolicy.metrics }}
     - ports: [{port: 2381}]
-      from: {{ toJson . }}
+      from: {{ toJson .Values.networkPolicy.metrics }}
+    {{- else if not (kindIs "slice" .Values.networkPolicy.metrics) }}
+    - ports: [{port: 2381}]
     {{- end }}
 {{- end }}

@@ -1,6 +1,7 @@
 """The chart's manifests, checked by Helm and by a real kube-apiserver."""
 
 import json
+import re
 import tomllib
 from pathlib import Path
 
@@ -212,8 +213,9 @@ def test_selectors_match_members_but_not_backup_pods():
 
 def test_values_reused_from_a_chart_without_the_newer_ones_render_the_same():
     """`helm upgrade --reuse-values` omits the new chart's defaults, as null does."""
-    newer = "config files extraVolumes extraVolumeMounts recovery networkPolicy serviceAccount podLabels openshift"
+    newer = "config files extraVolumes extraVolumeMounts recovery serviceAccount podLabels openshift"
     assert render(SECURED | dict.fromkeys(newer.split())) == render(SECURED)
+    assert render(SECURED | {"networkPolicy": None}) == render(SECURED | {"networkPolicy": {"enabled": False}})
     assert render(SECURED | {"backup": SECURED["backup"] | {"continuous": None}}) == render(SECURED)
 
 
@@ -275,6 +277,8 @@ def test_a_private_ca_is_mounted_without_its_key_where_its_variable_points(value
 
 
 def test_the_network_policy_admits_only_the_release_and_the_listed_peers():
+    everyone, namespace = {"everyone": True}, {"podSelector": {}}
+
     def admitted(policy):
         """{port: the names of the release's pods that are admitted, and the other peers}"""
         manifests = render(SECURED | {"networkPolicy": policy})
@@ -287,18 +291,37 @@ def test_the_network_policy_admits_only_the_release_and_the_listed_peers():
         spec = only(manifests, "NetworkPolicy")["spec"]
         assert selected(spec) == ["StatefulSet"]
         return {
-            port["port"]: [each for peer in rule["from"] for each in selected(peer)]
+            port["port"]: [each for peer in rule.get("from") or [everyone] for each in selected(peer)]
             for rule in spec["ingress"]
             for port in rule["ports"]
         }
 
-    assert admitted({"enabled": True}) == {2379: ["StatefulSet", "CronJob"], 2380: ["StatefulSet"]}
+    assert admitted({}) == {2379: ["StatefulSet", "CronJob", namespace], 2380: ["StatefulSet"], 2381: [everyone]}
+    assert admitted({"clients": [], "metrics": []}) == {2379: ["StatefulSet", "CronJob"], 2380: ["StatefulSet"]}
     policy = CUSTOMIZED["networkPolicy"]
     assert admitted(policy) == {
         2379: ["StatefulSet", "CronJob", *policy["clients"]],
         2380: ["StatefulSet"],
         2381: policy["metrics"],
     }
+
+
+@pytest.mark.parametrize(
+    ("policy", "words"),
+    [
+        ({}, f"only pods in the namespace {NAMESPACE}"),
+        (CUSTOMIZED["networkPolicy"], '{"app":"patroni"}'),
+        ({"enabled": False}, "has no NetworkPolicy"),
+    ],
+)
+def test_the_notes_say_who_is_admitted(policy, words):
+    output = helm("install", RELEASE, CHART, "--dry-run=client", values={"networkPolicy": policy})
+    assert words in output.partition("NOTES:")[2]
+
+
+@pytest.mark.parametrize("name", ["README.md", "Containerfile"])
+def test_the_documented_command_publishes_the_port_on_loopback(name):
+    assert re.findall(r" -p (\S+)", (REPOSITORY / "deploy" / name).read_text()) == ["127.0.0.1:2379:2379"]
 
 
 def test_a_spread_constraint_selects_the_members_unless_it_has_a_selector():
