@@ -123,12 +123,13 @@ class BackupStart:
     def _how_to_restore(self) -> str:
         if _is_alone(self._config, self._plugins):
             return "move the directory away, and pass backup_restore in every process"
-        return f"move the directory away, and run {self._restore_command} (or `trimaran cluster restore`)"
+        return f"move the directory away, and restore it with {self._restore_command} (or `trimaran cluster restore`)"
 
     @property
     def _restore_command(self) -> str:
         words = ["trimaran", "snapshot", "restore", self._options.url, "--data-dir", str(self._config.data_dir)]
-        return f"`{shlex.join(words)}`"
+        # Without its name, peer URLs and plugins, the command would restore another member than this one.
+        return f"`{shlex.join(words)}` and the member's own flags, such as --name"
 
     async def prepare(self) -> NodeConfig:
         """Restore the backup if necessary, and return the node's configuration.
