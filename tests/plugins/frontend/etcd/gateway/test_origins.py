@@ -84,6 +84,12 @@ def test_every_path_refuses_a_foreign_page(member, path, method):
     assert ask(member, path, None, method, Origin=FOREIGN).status == 403
 
 
+@pytest.mark.parametrize("path", ["/v3/kv/nosuch", "/v3/kv/range", "/nosuch"])
+def test_a_listed_page_can_read_errors(member, path):
+    response = ask(member, path, Origin=LISTED)
+    assert (response.status >= 400, response.fields["access-control-allow-origin"]) == (True, LISTED)
+
+
 def test_the_metrics_port_refuses_a_foreign_page(member, metrics_url):
     port = replace(member, url=metrics_url)
     assert ask(port, "/metrics", Origin=FOREIGN).status == 403

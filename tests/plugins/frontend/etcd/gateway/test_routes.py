@@ -288,4 +288,3 @@ def test_beta_paths_are_aliases(member: Server) -> None:
 def test_an_unknown_route_gets_etcds_status(path: str, method: str, status: int, either: Server) -> None:
     response = ask(either, path, {"key": b64("a")}, method)
     assert response.status == (405 if status == 501 and either.kind == "etcd" else status)  # etcd before 3.6
-    assert response.fields["access-control-allow-origin"] == "*"
