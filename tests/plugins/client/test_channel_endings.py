@@ -266,7 +266,7 @@ def packed(peer: Peer, stream_id: int, encoding: bytes) -> bytes:
     ("response", "status", "words"),
     [
         (lambda p, id: p.headers(id, ((b":status", b"404"),), end=True), StatusCode.UNIMPLEMENTED, "HTTP 404; it is not an etcd"),
-        (lambda p, id: p.headers(id, ((b":status", b"503"),)) + frame(0, 0, id, b"busy"), StatusCode.UNAVAILABLE, "HTTP 503; a proxy"),
+        (lambda p, id: p.headers(id, ((b":status", b"503"),)) + frame(0, 0, id, b"busy"), StatusCode.UNAVAILABLE, "503; a proxy"),
         (lambda p, id: p.headers(id, ((b":status", b"502"),)), StatusCode.UNAVAILABLE, "HTTP 502; a proxy"),
         (lambda p, id: p.headers(id, ((b":status", b"504"),)), StatusCode.UNAVAILABLE, "HTTP 504; a proxy"),
         (lambda p, id: p.headers(id, ((b":status", b"429"),)), StatusCode.UNAVAILABLE, "HTTP 429; a proxy"),

@@ -26,6 +26,11 @@ export class ApiError extends Error {
     return this.code === 16 || this.message.includes("user name is empty");
   }
 
+  /** Whether the member refuses this page's address, so that a login would not help. */
+  get isOriginRefused() {
+    return this.message.includes("add it to --cors");
+  }
+
   get advice() {
     const found = ADVICE.find(([words]) => this.message.includes(words));
     return found ? found[1] : "";

@@ -112,7 +112,7 @@ async function start() {
     });
     begin("");
   } catch (error) {
-    if (error.code === 0) {
+    if (error.code === 0 || error.isOriginRefused) {
       main.replaceChildren(problem(error), button("Try again", start));
     } else {
       askWho();

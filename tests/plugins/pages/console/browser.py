@@ -37,7 +37,7 @@ exec "$@"
 FLAGS = (
     "--headless", "--remote-debugging-pipe", "--no-sandbox", "--disable-gpu", "--disable-dev-shm-usage", "--no-first-run",
     "--hide-scrollbars", "--disable-background-networking", "--disable-component-update", "--disable-default-apps",
-    "--force-color-profile=srgb", "--lang=en",
+    "--force-color-profile=srgb", "--lang=en", "--host-resolver-rules=MAP proxy.test 127.0.0.1",
 )  # fmt: skip
 #: Runs before a page's own scripts; the page's security policy does not apply to it.
 WITNESS = """

@@ -14,6 +14,8 @@ from tests.servers import Server, running, trimaran
 
 #: The browser's console also lists requests that failed. Tests of these check the page instead.
 _REFUSALS = "Failed to load resource: "
+#: Its notice for a page without TLS that is not on localhost.
+_WITHOUT_TLS = "The Cross-Origin-Opener-Policy header has been ignored"
 
 #: An empty page, for tests that open another address later.
 BLANK = "about:blank"
@@ -51,7 +53,7 @@ def open_page(browser: Browser) -> Iterator[Opener]:
     yield open_console
     for url, page in opened:
         assert page.run("window.violations") == []
-        assert [text for text in page.complaints if not text.startswith(_REFUSALS)] == []
+        assert [text for text in page.complaints if not text.startswith((_REFUSALS, _WITHOUT_TLS))] == []
         if url != BLANK:
             assert {urlsplit(asked).netloc for _, asked in page.requests} == {urlsplit(url).netloc}
         page.ask("Page.close")

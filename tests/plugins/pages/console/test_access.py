@@ -6,6 +6,7 @@ import contextlib
 import urllib.error
 import urllib.request
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -181,6 +182,21 @@ def test_console_calls_are_identified_by_headers_that_scripts_cannot_forge(
     with pytest.raises(Refused, match="the console is read-only") as refused:
         gateway.call("kv/put", {name: value.format(url=gateway.url) for name, value in headers.items()}, key=b64(b"a"))
     assert refused.value.status == 403
+
+
+def test_a_console_under_an_unknown_name_says_how_to_allow_it(tmp_path: Path, open_page: Opener) -> None:
+    with configured(tmp_path, "") as server:
+        open_page(f"http://proxy.test:{server.port}").until_text("add it to --cors")
+
+
+def test_a_console_under_a_listed_name_works_and_stays_read_only(tmp_path: Path, open_page: Opener) -> None:
+    server = trimaran(tmp_path, "--storage=memory")
+    url = f"http://proxy.test:{server.port}"
+    with running(replace(server, command=[*server.command, f"--cors={url}"])):
+        Gateway(server.url).call("kv/put", key=b64(b"marmalade"))
+        page = open_page(url, "keys")
+        page.until_text("marmalade")
+        assert page.run(CALL.format(path="kv/put", body=WRITES["kv/put"])) == 403
 
 
 def test_other_clients_can_still_write(gateway: Gateway) -> None:
