@@ -193,7 +193,7 @@ class SharedUsage:
         self.needs_eviction = True
         if more <= SHORT_RESPONSE_BYTES and not self._exhausted:
             return False
-        if self._is_share_of_stream(more):
+        if unread and self._is_share_of_stream(more):
             return False
         return (unread + more) * (self.unread.users + (unread == 0)) > self.unread.limit
 
@@ -201,7 +201,8 @@ class SharedUsage:
         """Whether a response is within an equal share among streams. It then passes slow readers on its connection."""
         limit = self.unread.limit
         has_room = self.unread.total + size <= 2 * limit + self._excess_bytes
-        return has_room and size * (len(self._waiting_streams) + 1) <= limit
+        readers = len(self._waiting_streams) + self.unread.users  # an HTTP/1.1 response has no stream
+        return has_room and size * readers <= limit
 
     @property
     def is_nearly_exhausted(self) -> bool:
