@@ -12,6 +12,7 @@ from trimaran.api.errors import ERRORS, ApiError, StatusCode, StatusError
 from trimaran.api.services import RPCS
 from trimaran.backoff import Backoff
 from trimaran_client.remote.failures import ConnectionLost, NotSent
+from trimaran_client.remote.grpc import reset_error
 from trimaran_client.remote.retrying import (
     PERSISTENT_STREAMS,
     READ_ONLY,
@@ -19,6 +20,7 @@ from trimaran_client.remote.retrying import (
     classify_error,
     member_at_fault,
 )
+from trimaran_h2.frames import ErrorCode
 
 LOST = ConnectionLost("http://127.0.0.1:2379", "reset")
 UNSENT = NotSent("http://127.0.0.1:2379", "refused")
@@ -35,6 +37,14 @@ def test_read_is_retried_whenever_the_member_is_unavailable() -> None:
     for error in ALL:
         if error.code is StatusCode.UNAVAILABLE:
             assert classify_error(error, read_only=True, has_user=False) is RetryVerdict.AGAIN
+
+
+def test_stream_that_is_reset_as_stalled_is_retried_only_for_a_read() -> None:
+    stalled = reset_error(ErrorCode.INTERNAL_ERROR, "reset")
+    assert classify_error(stalled, read_only=True, has_user=False) is RetryVerdict.AGAIN
+    assert classify_error(stalled, read_only=False, has_user=False) is RetryVerdict.RAISE
+    invalid = reset_error(ErrorCode.PROTOCOL_ERROR, "reset")
+    assert classify_error(invalid, read_only=True, has_user=False) is RetryVerdict.RAISE
 
 
 def test_internal_error_fails_a_call_but_reopens_a_persistent_stream() -> None:

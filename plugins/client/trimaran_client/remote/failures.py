@@ -1,11 +1,12 @@
 """Errors of calls that got no response: the request was not sent, or the connection was lost during the call.
 
 Both have the code UNAVAILABLE; `retry_safe` tells them apart. MixedClusters has it too, so that recipes wait it out.
+StreamBroken keeps the code that gRPC gives it, INTERNAL.
 """
 
 from __future__ import annotations
 
-from trimaran.api.errors import ApiError, StatusCode
+from trimaran.api.errors import ApiError, StatusCode, StatusError
 from trimaran_support.dial_errors import DialFailed as DialFailed
 from trimaran_support.dial_errors import describe_error as describe_error
 
@@ -30,6 +31,13 @@ class NotSent(_Unanswered):
 
 class ConnectionLost(_Unanswered):
     """The connection was lost during the call: the request may have been applied."""
+
+
+class StreamBroken(StatusError):
+    """The server reset the call with INTERNAL_ERROR, as a member does if it stalls. It may have been applied."""
+
+    def __init__(self, text: str) -> None:
+        super().__init__(StatusCode.INTERNAL, text)
 
 
 class MixedClusters(ApiError):

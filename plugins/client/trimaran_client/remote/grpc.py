@@ -25,6 +25,7 @@ from trimaran.api.errors import (
     unexpected_format,
     unknown_compression,
 )
+from trimaran_client.remote.failures import StreamBroken
 from trimaran_h2.frames import ErrorCode
 from trimaran_h2.gunzip import gunzip
 from trimaran_h2.headers import Fields
@@ -118,6 +119,8 @@ def status_error(head: Head) -> ApiError | None:
 
 def reset_error(code: int, text: str) -> ApiError:
     """The error for a call that was ended by RST_STREAM."""
+    if code == ErrorCode.INTERNAL_ERROR:
+        return StreamBroken(text)
     return StatusError(_RESET_CODES.get(code, StatusCode.INTERNAL), text)
 
 

@@ -18,7 +18,7 @@ from trimaran.api import errors
 from trimaran.api.errors import ApiError, StatusCode
 from trimaran.api.services import SPECS
 from trimaran.backoff import Backoff, Random
-from trimaran_client.remote.failures import ConnectionLost, NotSent
+from trimaran_client.remote.failures import ConnectionLost, NotSent, StreamBroken
 
 #: RPCs that change nothing, or that have the same effect if repeated.
 READ_ONLY = frozenset(path for path, spec in SPECS.items() if spec.retryable)
@@ -79,7 +79,7 @@ def classify_error(error: ApiError, *, read_only: bool, has_user: bool, persiste
         return RetryVerdict.NEW_TOKEN
     if isinstance(error, _TRANSIENT) and error.retry_safe:
         return RetryVerdict.AGAIN
-    if read_only and error.code is StatusCode.UNAVAILABLE:
+    if read_only and (error.code is StatusCode.UNAVAILABLE or isinstance(error, StreamBroken)):
         return RetryVerdict.AGAIN
     if persistent and error.code is StatusCode.INTERNAL:  # proxies end idle or broken streams with this code
         return RetryVerdict.AGAIN
