@@ -35,10 +35,9 @@ MIB: Final = 1024 * 1024
 #: whole request (2 MiB, another quarter in total), the others use the window they already had (64 KiB each: half the
 #: limit for 256 of them). So many large requests are received one after the other.
 PRIORITY_REQUESTS: Final = 4
-#: A connection makes progress when it has read this much of its output; a byte a second does not count.
-MOVED_BYTES: Final = 64 * 1024
-#: The same for a stream. It is less than the default window of 65,535 bytes, so that each window counts.
-STREAM_MOVED_BYTES: Final = MOVED_BYTES // 2
+#: A connection or stream makes progress when it has read this much of its output; a byte a second does not count. It is
+#: less than the default window of 65,535 bytes, so that each window counts.
+MOVED_BYTES: Final = 32 * 1024
 #: No response is refused until the unread ones exceed their limit by this factor.
 UNREPEATABLE_FACTOR: Final = 8
 #: A read with a response up to this size does not wait behind large ones.

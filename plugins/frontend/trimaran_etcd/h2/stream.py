@@ -15,7 +15,7 @@ from collections import deque
 from typing import TYPE_CHECKING, Any, Final
 
 from trimaran.api.long_message import LongMessage
-from trimaran_etcd.h2.shared_limits import STREAM_MOVED_BYTES
+from trimaran_etcd.h2.shared_limits import MOVED_BYTES
 from trimaran_h2.connection import Outbox
 from trimaran_h2.frames import DATA, FRAME_BYTES_DEFAULT, FRAME_HEAD, ErrorCode, reset_frame
 
@@ -176,7 +176,7 @@ class Stream:
 
     def _note_moved(self, size: int) -> None:
         self.moved_bytes += size
-        if self.moved_bytes >= STREAM_MOVED_BYTES:
+        if self.moved_bytes >= MOVED_BYTES:
             self.moved_bytes = 0
             self.connection.usage.stream_moved(self)
 

@@ -139,3 +139,15 @@ def test_deferred_request_displaces_stalled_streams_without_further_input():
             assert (await client.end_of(5))["grpc-status"] == "0"
 
     run(main)
+
+
+def test_window_that_has_just_filled_does_not_end_the_connection(usage):
+    bench = Bench(None, Reader(), f.PREFACE + settings(initial_window_size=WINDOW), usage)
+    for stream_id in (1, 3):
+        ask(bench, stream_id, LIMIT)
+        bench.send(f.window_update_frame(0, WINDOW))
+    bench.clock.now += STALLED_S
+    ask(bench, 5, LIMIT)
+    ask(bench, 7, 10)  # waits for the connection's window, which stream 5 has used up
+    evict(bench)
+    assert not bench.connection.failed
