@@ -27,7 +27,7 @@ from trimaran.api.errors import (
     unexpected_format,
 )
 from trimaran.api.long_message import LongMessage
-from trimaran_etcd.context import DEADLINE_PASSED, HANDLER_FAILED, TOO_MANY, CallContext
+from trimaran_etcd.context import DEADLINE_PASSED, HANDLER_FAILED, RESPONSE_DROPPED, TOO_MANY, CallContext
 from trimaran_etcd.grpc import (
     OK_BLOCK,
     RESPONSE_BLOCK,
@@ -498,7 +498,11 @@ class GrpcCall(Stream):
                 self.dropped_bytes = size
                 return False
         if usage.refuses_unread(unread, size):
-            self._give_up(TOO_MANY.code, TOO_MANY.text)
+            method = self.head.method
+            if method is not None and method.server_streaming:
+                self._give_up(TOO_MANY.code, TOO_MANY.text)
+            else:
+                self._give_up(RESPONSE_DROPPED.code, RESPONSE_DROPPED.text)
             return False
         return True
 

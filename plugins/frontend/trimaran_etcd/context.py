@@ -19,6 +19,10 @@ OVERHEAD_BYTES: Final = 512 * 1024
 
 DEADLINE_PASSED: Final = ContextDeadlineExceeded()
 TOO_MANY: Final = RequestTooManyRequests()
+#: Replaces the response of a write that has run. Clients take TOO_MANY to mean that it has not, and send it again.
+RESPONSE_DROPPED: Final = StatusError(
+    StatusCode.RESOURCE_EXHAUSTED, "too many unread responses, so this one was dropped: the write may have been applied"
+)
 #: The client's error after an exception in a handler. The details are in the log.
 HANDLER_FAILED: Final = StatusError(StatusCode.INTERNAL, "internal error")
 

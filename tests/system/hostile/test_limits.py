@@ -38,7 +38,7 @@ from trimaran.mvcc.store import SLICE_KEYS
 from trimaran.runtime.links import peer, peers
 from trimaran.runtime.storage.wrappers import NO_WRAPPERS
 from trimaran_etcd import frontend, http1
-from trimaran_etcd.context import OVERHEAD_BYTES
+from trimaran_etcd.context import OVERHEAD_BYTES, RESPONSE_DROPPED
 from trimaran_etcd.gateway import mapping
 from trimaran_etcd.gateway.call import DOCUMENTS_PER_TURN
 from trimaran_etcd.gateway.exchange import PAGE_BODY_BYTES_MAX
@@ -339,7 +339,7 @@ def test_unread_responses_past_the_share_fail_but_a_single_one_does_not() -> Non
     for bench in (Bench(hello=closed, usage=greedy.connection.usage) for _ in range(2)):
         bench.send(bench.peer.request(1, b"%d" % (UNREPEATABLE_FACTOR * 10_000), BIG))
     responses = modest.send(modest.peer.request(1, b"9000", BIG))
-    assert modest.status(responses) == TOO_MANY
+    assert modest.status(responses) == (RESPONSE_DROPPED.code, RESPONSE_DROPPED.text)
     assert alone.send(alone.peer.request(1, b"2000", BIG))[0].kind == f.HEADERS
     assert alone.connection.pending_bytes == 2005
 

@@ -19,7 +19,7 @@ from google.protobuf.message import DecodeError, EncodeError
 from trimaran.api.call import StreamHandler
 from trimaran.api.errors import StatusCode, message_too_large
 from trimaran.api.long_message import LongMessage
-from trimaran_etcd.context import DEADLINE_PASSED, HANDLER_FAILED, TOO_MANY, CallContext
+from trimaran_etcd.context import DEADLINE_PASSED, HANDLER_FAILED, RESPONSE_DROPPED, TOO_MANY, CallContext
 from trimaran_etcd.gateway.documents import Documents
 from trimaran_etcd.gateway.exchange import JSON, Exchange, Fields, Request, ResponseSink
 from trimaran_etcd.gateway.mapping import MappingError, parse
@@ -263,12 +263,13 @@ class JsonCall(Exchange):
             return True
         if is_repeatable(self.path, self._request):
             self.on_cancel = self.on_writable = None
-            if usage.reads.enter(self, size, len(self._request)):
-                return False
-        elif not usage.refuses_unread(unread, size):
-            return True
-        self._give_up(TOO_MANY.code, TOO_MANY.text)
-        return False
+            if not usage.reads.enter(self, size, len(self._request)):
+                self._give_up(TOO_MANY.code, TOO_MANY.text)
+            return False
+        if usage.refuses_unread(unread, size):
+            self._give_up(RESPONSE_DROPPED.code, RESPONSE_DROPPED.text)
+            return False
+        return True
 
     def _reply_in_slices(self, message: bytes) -> None:
         self._note_sent(message)

@@ -7,6 +7,7 @@ import pytest
 from tests.plugins.frontend.etcd.peer import Bench, EchoMember, data_of, message, settings
 from tests.plugins.frontend.etcd.serving import connected, run, serving
 from trimaran.api.call import Method
+from trimaran.api.errors import StatusCode, from_status
 from trimaran_etcd.h2.shared_limits import SharedLimits, SharedUsage
 from trimaran_etcd.options import EtcdOptions
 from trimaran_h2 import frames as f
@@ -151,3 +152,19 @@ def test_window_that_has_just_filled_does_not_end_the_connection(usage):
     ask(bench, 7, 10)  # waits for the connection's window, which stream 5 has used up
     evict(bench)
     assert not bench.connection.failed
+
+
+def test_write_whose_response_is_dropped_is_not_safe_to_retry(usage):
+    calls = []
+    member = Reader()
+    member.methods[BIG] = Method(BIG, False, False, lambda call, _: calls.append(call))
+    bench = Bench(None, member, PROXY, usage)
+    for stream_id in (1, 3, 5):
+        ask(bench, stream_id, 0)
+    for call in calls[:2]:
+        call.reply(bytes(10 * LIMIT))
+    bench.take()
+    calls[2].reply(bytes(LIMIT))
+    error = from_status(*bench.status(bench.take()))
+    assert error.code is StatusCode.RESOURCE_EXHAUSTED
+    assert not error.retry_safe
