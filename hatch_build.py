@@ -257,6 +257,13 @@ def hot_modules(root: Path, patterns: tuple[str, ...] = HOT + HOT_ALL) -> list[s
     return [path for path in found if not path.endswith(COLD)]
 
 
+def require_listed_modules(roots: list[Path]) -> None:
+    """End the build if a listed path matches nothing: a module that has moved would otherwise silently become slow."""
+    unmatched = [pattern for pattern in HOT + HOT_ALL if not any(any(root.glob(pattern)) for root in roots)]
+    if unmatched:
+        raise SystemExit(f"hatch_build.py lists modules that do not exist: {', '.join(unmatched)}")
+
+
 def _missing_compiler() -> str | None:
     """Why no C code for this Python can be compiled; None where it can."""
     headers = Path(sysconfig.get_path("include"))
@@ -390,7 +397,9 @@ class CompileHook(BuildHookInterface[Any]):
             return "pure Python: it was built on Windows, where only the client runs"
         if asked is Wanted.NO:
             return f"pure Python: {VARIABLE}={os.environ[VARIABLE]} asked for it when it was installed"
-        packages = [Path(self.root, package) for package in self.build_config.packages]
+        roots = [Path(self.root, source) for source in self.build_config.sources]
+        require_listed_modules(roots)
+        packages = [package for root in roots for package in sorted(root.glob("trimaran*"))]
         try:
             compiled = compile_modules(packages, HOT + HOT_ALL if asked is Wanted.ALL else HOT, work)
         except (CompilingError, OSError) as error:

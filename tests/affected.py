@@ -10,6 +10,7 @@ import sys
 from functools import cache
 from pathlib import Path, PurePosixPath
 
+from tests.build import SOURCE_FOLDERS
 from tests.shards import ALWAYS, SHARDS, Rotation, read_costs
 
 #: The parts that run a fixed list of tests, each with the file that has its list.
@@ -45,7 +46,7 @@ def affected_parts(old, new):
 def parts_affected_by(path):
     if path.parts[0] == "tests" and path.match("test_*.py"):
         return {"lint"} | parts_with(importers({path.as_posix()}) | RUN_OTHER_TESTS)
-    if path.suffix in (".md", ".png", ".svg") and path.parts[0] not in ("kernel", "plugins"):
+    if path.suffix in (".md", ".png", ".svg") and path.parts[0] not in SOURCE_FOLDERS:
         # Tests name a page with or without its suffix, or read all pages. The formatter checks a page's code.
         suffix = re.escape(path.suffix)
         names_it = re.compile(rf"""["/]{re.escape(path.stem)}(?:{suffix}\b|")|[*}}]{suffix}\b""")

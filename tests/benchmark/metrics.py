@@ -26,6 +26,7 @@ from pathlib import Path
 import grpc
 
 from tests.benchmark.load import PUT, RANGE, Shape, Work, run
+from tests.build import import_dirs
 from tests.servers import REPOSITORY, Server, require_tool, running, trimaran
 
 LOADS = ((PUT, Shape(1, 1)), (PUT, Shape(10, 10)), (RANGE, Shape(1, 1)), (RANGE, Shape(10, 10)))
@@ -104,10 +105,7 @@ def checkout(commit: str, folder: Path) -> Iterator[Path]:
 def columns(folder: Path, port: int, before: Path | None) -> Iterator[Column]:
     if before is not None:
         server = trimaran(folder / "before")
-        paths = [
-            str(before / part)
-            for part in ("kernel", *(f"plugins/{kind.name}" for kind in (before / "plugins").iterdir()))
-        ]
+        paths = [str(before / part) for part in import_dirs(before)]
         # With `-m`, only PYTHONPATH could put that checkout first, but `Server` puts its own paths before it.
         code = f"import sys; sys.path[:0] = {paths!r}; import runpy; runpy.run_module('trimaran', run_name='__main__')"
         server.command[1:3] = ["-c", code]

@@ -23,13 +23,13 @@ from hatch_build import (
     COMMIT,
     COMPILING_NEEDS,
     HOT,
-    HOT_ALL,
     RECORD,
     VARIABLE,
     CompileHook,
     _jobs,
     get_requires_for_build_wheel,
     hot_modules,
+    require_listed_modules,
 )
 from tests.build import IMPORT_DIRS, REPOSITORY
 
@@ -39,7 +39,13 @@ MODULES = [folder / path for folder in PACKAGE_DIRS for path in hot_modules(fold
 DEFAULT = [folder / path for folder in PACKAGE_DIRS for path in hot_modules(folder, HOT)]
 
 
-@pytest.mark.parametrize("pattern", [*HOT, *HOT_ALL, *COLD])
+def test_build_fails_if_a_listed_module_has_moved() -> None:
+    require_listed_modules(PACKAGE_DIRS)
+    with pytest.raises(SystemExit, match=r"do not exist: trimaran/api/checks\.py"):
+        require_listed_modules([folder for folder in PACKAGE_DIRS if folder.name != "kernel"])
+
+
+@pytest.mark.parametrize("pattern", COLD)
 def test_listed_modules_exist(pattern: str) -> None:
     assert any(any(folder.glob(pattern if "/" in pattern else f"**/{pattern}")) for folder in PACKAGE_DIRS)
 

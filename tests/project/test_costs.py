@@ -69,7 +69,7 @@ def test_children_orphans_and_shared_servers_are_measured(tmp_path):
 
 
 def test_only_files_whose_cases_have_all_passed_are_recorded(tmp_path):
-    for folder in ("tests", "docs", "plugins"):
+    for folder in ("tests", "docs"):
         (tmp_path / folder).mkdir()
     (tmp_path / "tests/__init__.py").touch()  # this package hides the checkout's
     for module in ("build", "costs", "reaper", "selection", "shards"):

@@ -82,7 +82,7 @@ def test_recorded_files_exist():
 
 
 def test_promised_tests_exist():
-    folders = (REPOSITORY / "tests", REPOSITORY / "plugins/testing")
+    folders = (REPOSITORY / "tests", REPOSITORY / "apps/trimaran_testing")
     text = "".join(path.read_text() for folder in folders for path in folder.rglob("*.py"))
     assert not promised_names().difference(re.findall(r"def (test_\w+)", text))
 

@@ -6,12 +6,12 @@ import functools
 
 import griffe
 
-from tests.build import REPOSITORY
+from tests.build import IMPORT_DIRS, REPOSITORY
 
 
 @functools.cache
 def _loader() -> griffe.GriffeLoader:
-    folders = [REPOSITORY / "kernel", *sorted((REPOSITORY / "plugins").iterdir())]
+    folders = [REPOSITORY / folder for folder in IMPORT_DIRS]
     return griffe.GriffeLoader(search_paths=folders, allow_inspection=False)
 
 

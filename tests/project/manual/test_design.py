@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.build import PACKAGES, source_files
 from tests.servers import REPOSITORY
 
 PAGE = (REPOSITORY / "docs" / "design.md").read_text(encoding="utf-8")
@@ -32,7 +33,7 @@ SPECIAL_NAMES = {
 }
 SPECIAL_ATTRIBUTES = {"weakref.finalize", "inspect.stack", "sys.monitoring"}
 #: The simulator, its command, and the test tools.
-EXEMPT = (REPOSITORY / "plugins" / "testing", REPOSITORY / "plugins" / "commands" / "trimaran_cli" / "sim.py")
+EXEMPT = (PACKAGES["trimaran_testing"], PACKAGES["trimaran_cli"] / "sim.py")
 
 
 def section(title: str) -> str:
@@ -53,9 +54,9 @@ def files_in(text: str) -> list[Path]:
 
 
 def source_file(name: str) -> Path:
-    found = REPOSITORY.glob(f"plugins/*/{name}" if name.startswith("trimaran_") else f"kernel/trimaran/{name}")
-    path = next(found, None)
-    assert path is not None, f"docs/design.md names {name}, which does not exist"
+    package = name.partition("/")[0]
+    path = PACKAGES[package].parent / name if package in PACKAGES else PACKAGES["trimaran"] / name
+    assert path.exists(), f"docs/design.md names {name}, which does not exist"
     return path
 
 
@@ -109,7 +110,7 @@ def test_named_functions_and_classes_are_defined_in_the_files_named_with_them(ti
 
 
 def test_table_lists_exactly_the_modules_that_use_frames_the_garbage_collector_or_ctypes() -> None:
-    sources = [*REPOSITORY.glob("kernel/**/*.py"), *REPOSITORY.glob("plugins/**/*.py")]
+    sources = source_files()
     product = [path for path in sources if not any(map(path.is_relative_to, EXEMPT))]
     users = {path for path in product if any(special_uses(path.read_text(encoding="utf-8")))}
     assert users == {path for where, *_ in mechanism_rows() for path in files_in(where)}

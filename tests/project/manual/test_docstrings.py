@@ -16,6 +16,7 @@ import textwrap
 import pytest
 
 import trimaran
+from tests.build import source_files
 from tests.project.manual.hover import hovers
 from tests.servers import REPOSITORY, child_environment
 from trimaran.client import BlockingClient, Client, CodecView
@@ -49,7 +50,7 @@ def docstrings(node, name):
 
 
 def examples():
-    for path in sorted([*REPOSITORY.glob("kernel/**/*.py"), *REPOSITORY.glob("plugins/**/*.py")]):
+    for path in source_files():
         if ">>> " in (source := path.read_text()):
             module = re.sub(r".*/(?=trimaran\w*/)", "", path.as_posix())
             yield from ((name, text) for name, text in docstrings(ast.parse(source), module) if ">>> " in text)
@@ -83,7 +84,7 @@ def test_example_for_django_prints_what_it_shows(name, tmp_path):
 
 @pytest.mark.long
 def test_each_fixture_shows_a_test_that_passes(tmp_path):
-    source = ast.parse((REPOSITORY / "plugins/testing/trimaran_testing/fixtures.py").read_text())
+    source = ast.parse((REPOSITORY / "apps/trimaran_testing/fixtures.py").read_text())
     texts = [text for name, text in docstrings(source, "") if name == "" or name.startswith(":trimaran_")]
     tests = [textwrap.dedent(re.search(r"(?m)(^    .*\n?\n?)+", text)[0]) for text in texts]
     (tmp_path / "test_shown.py").write_text("\n".join(["import asyncio, trimaran", *tests]))

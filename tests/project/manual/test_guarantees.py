@@ -11,7 +11,7 @@ from tests.servers import REPOSITORY
     ("page", "header"), [("docs/guarantees.md", "(?:limit|beyond that)"), ("tests/known-faults.md", "test")]
 )
 def test_each_row_names_existing_tests(page, header):
-    files = [*REPOSITORY.glob("tests/**/test_*.py"), *REPOSITORY.glob("plugins/testing/**/*.py")]
+    files = [*REPOSITORY.glob("tests/**/test_*.py"), *REPOSITORY.glob("apps/trimaran_testing/**/*.py")]
     defined = {name for file in files for name in re.findall(r"def (test_\w+)", file.read_text())}
     text = (REPOSITORY / page).read_text()
     assert set(re.findall(r"\btest_\w+", text)) - defined == set()

@@ -14,6 +14,7 @@ from urllib.parse import unquote, urljoin, urlsplit
 
 import pytest
 
+from tests.build import SOURCE_FOLDERS, source_files
 from tests.servers import REPOSITORY
 
 PAGES = sorted(
@@ -52,8 +53,8 @@ def test_links_and_anchors_resolve() -> None:
 
 
 def test_pages_that_errors_logs_and_comments_name_exist() -> None:
-    patterns = ("kernel/**/*.py", "plugins/**/*.py", "plugins/**/*.tmpl", "plugins/**/*.js", "deploy/**/*")
-    sources = [path for pattern in patterns for path in REPOSITORY.glob(pattern) if path.is_file()]
+    sources = [*source_files(), *source_files("*.tmpl"), *source_files("*.js")]
+    sources += [path for path in REPOSITORY.glob("deploy/**/*") if path.is_file()]
     named = {found for path in sources for found in re.findall(r"(docs/[\w/-]+\.md)#?([\w-]*)", path.read_text())}
     assert len(named) > 30
     broken = [
@@ -98,7 +99,7 @@ class References(HTMLParser):
 def test_site_builds_with_every_linked_file_and_loads_nothing_from_other_hosts(tmp_path: Path) -> None:
     """The builder checks links and anchors between pages, but not links to other files."""
     pytest.importorskip("zensical", reason="needs zensical (the dev extra)")
-    for name in ("docs", "deploy", "kernel", "plugins", "tests"):
+    for name in ("docs", "deploy", *SOURCE_FOLDERS, "tests"):
         shutil.copytree(
             REPOSITORY / name, tmp_path / name, ignore=shutil.ignore_patterns("__pycache__", "node_modules")
         )

@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from tests.build import REPOSITORY
+from tests.build import REPOSITORY, SOURCE_FOLDERS
 
 PROGRAM = r"(?:trimaran|etcdctl|pip|pytest|python3?|uv|curl|helm|kubectl|ssh|scp) "
 QUOTED = re.compile(r"""(?s)<<(\w+)\n.*?\1|\\.|'[^']*'|"(?:\\.|[^"\\])*\"""")
@@ -59,7 +59,7 @@ def test_command_that_fails_on_macos_is_found(command):
 
 
 def test_documented_commands_work_in_zsh():
-    pages = texts("*.md", "docs/**/*.md", "deploy/**/*.md", "plugins/**/*.md.tmpl")
+    pages = texts("*.md", "docs/**/*.md", "deploy/**/*.md", "apps/**/*.md.tmpl")
     found = [command for page in pages for command in commands(page)]
     assert len(found) > 300
     assert not {command: problems(command) for command in found if problems(command)}
@@ -67,4 +67,6 @@ def test_documented_commands_work_in_zsh():
 
 def test_printed_commands_have_no_comments_or_unquoted_extras():
     hint = re.compile(rf'(?m)"(?:[^"\n]*{PROGRAM}[^"\n]*)? +# [^"\n]*"\)?$|pip install [\w./]+\[')
-    assert not [line for text in texts("kernel/**/*.py", "plugins/**/*.py") for line in hint.findall(text)]
+    assert not [
+        line for text in texts(*(f"{folder}/**/*.py" for folder in SOURCE_FOLDERS)) for line in hint.findall(text)
+    ]

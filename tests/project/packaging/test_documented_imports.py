@@ -29,7 +29,7 @@ _RECIPE_CALL = re.compile(r"(?<![\w./])recipes\.(\w+)\(")
 
 
 def _texts() -> Iterator[str]:
-    docs, templates = REPOSITORY / "docs", REPOSITORY / "plugins/commands/trimaran_cli/templates"
+    docs, templates = REPOSITORY / "docs", REPOSITORY / "apps/trimaran_cli/templates"
     for path in [REPOSITORY / "README.md", *docs.rglob("*.md"), *docs.rglob("*.py"), *templates.rglob("*.tmpl")]:
         yield path.read_text(encoding="utf-8")
 

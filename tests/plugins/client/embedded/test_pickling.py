@@ -8,7 +8,7 @@ from importlib import import_module
 
 import pytest
 
-from tests.build import REPOSITORY
+from tests.build import PACKAGES, REPOSITORY
 from trimaran.api.errors import NoLeader, StatusCode
 from trimaran_h2.frames import ErrorCode
 
@@ -42,7 +42,7 @@ def example(kind):
 @pytest.mark.long
 @pytest.mark.source
 def test_every_error_survives_pickling():
-    for package in ["trimaran", *(path.name for path in REPOSITORY.glob("plugins/*/trimaran_*"))]:
+    for package in PACKAGES:
         for module in pkgutil.walk_packages(import_module(package).__path__, f"{package}."):
             if not module.name.endswith("__main__"):
                 import_module(module.name)

@@ -12,7 +12,7 @@ from typing import NamedTuple
 import click
 from coverage import Coverage
 
-from tests.build import REPOSITORY
+from tests.build import IMPORT_DIRS, REPOSITORY
 from trimaran_testing.sim.plan_types import RunSettings
 from trimaran_testing.sim.run import run
 
@@ -63,7 +63,7 @@ class Module(NamedTuple):
 
 def source_files():
     """By their paths from the package on. The simulator itself is left out."""
-    roots = [REPOSITORY / "kernel", *sorted((REPOSITORY / "plugins").iterdir())]
+    roots = [REPOSITORY / folder for folder in IMPORT_DIRS]
     return {
         file.relative_to(root).as_posix(): file
         for root in roots

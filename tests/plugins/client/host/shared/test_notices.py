@@ -6,7 +6,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from tests.build import REPOSITORY
+from tests.build import source_files
 from tests.plugins.client.host.shared.hosts import until
 from trimaran import open_store_blocking
 from trimaran_client.system import SYSTEM
@@ -45,7 +45,7 @@ def test_kind_decides_whatever_the_text_says(run, caplog, level, expected):
 
 
 def test_each_passing_kind_is_logged_somewhere():
-    files = [path for folder in ("kernel", "plugins") for path in (REPOSITORY / folder).rglob("*.py")]
+    files = source_files()
     source = "".join(path.read_text() for path in files if path.name != "notices.py")
     assert not [kind for kind in PASSING if f'"{kind}"' not in source]
 
