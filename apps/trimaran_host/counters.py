@@ -20,13 +20,13 @@ import trio
 import trimaran.node
 from trimaran.disk.forks import release_in_children
 from trimaran.member.base.condition import Use
-from trimaran.member.pipeline.direct_reads import is_observed
 from trimaran.mvcc.revision import Revision
-from trimaran.runtime.node import Node
 from trimaran_client.file_locks import LockFile
 from trimaran_etcd.listeners import BACKLOG
 from trimaran_host.shared.counters import FORMAT, SIZE_BYTES, SOCKET, slot_of
 from trimaran_host.shared.run_directory import RunDirectory
+from trimaran_server.node import Node
+from trimaran_server.pipeline.direct_reads import is_observed
 from trimaran_support.sockets import bind_file
 
 #: A larger transaction closes the table, which takes less time.
@@ -85,8 +85,8 @@ class Counters:
     def _open_table(self) -> _Table | None:
         """Create the table if allowed. Over PostgreSQL, no member `is_current`, because another may have written."""
         node = self._node
-        if node.data_dir is not None and node.member.is_current and self._is_allowed():
-            self._table, self._store = _Table(node.data_dir.fileno()), node.member.store
+        if node.replica.data_dir is not None and node.member.is_current and self._is_allowed():
+            self._table, self._store = _Table(node.replica.data_dir.fileno()), node.member.store
             self._store.on_commit = self._committed
         return self._table
 

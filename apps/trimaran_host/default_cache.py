@@ -17,7 +17,7 @@ from trimaran.hooks.loader import Plugins
 from trimaran.hooks.log import Logger
 from trimaran.hooks.storage import StorageError
 from trimaran.node import Node, NodeConfig, NodeError
-from trimaran_parts.shared_log.cache_directory import CacheDirectory
+from trimaran_server.shared_log.cache_directory import CacheDirectory
 
 #: With less free space, the cache would soon fill the disk, and stop the host.
 _FREE_BYTES_MIN: Final = 64 * 1024 * 1024

@@ -11,13 +11,13 @@ import trimaran.node
 from trimaran.api.errors import ApiError
 from trimaran.api.messages import DowngradeRequest
 from trimaran.failures import StartupError
-from trimaran.runtime.node import Node
 from trimaran.state.version import Version
 from trimaran_client.embedded.task_calls import LocalUnaryCall
 from trimaran_host.shared.releases import CLUSTER_VERSIONS, series
 from trimaran_host.shared.run_directory import RunDirectory
 from trimaran_host.shared.terms import Terms
 from trimaran_host.sharing import POLL_S, RETRY_S, poll_until, wait_for_lock
+from trimaran_server.node import Node
 
 _CLIENTS_POLL_S: Final = 1.0
 _DOWNGRADE_S: Final = 10.0

@@ -17,11 +17,11 @@ from trimaran.runtime.interface import Node as Node
 from trimaran.runtime.interface import NodeStatus as NodeStatus
 from trimaran.runtime.interface import Timer as Timer
 from trimaran.runtime.interface import Timers as Timers
-from trimaran.runtime.opening import open_node as open_node
 from trimaran.runtime.storage.identity import Identity as Identity
 from trimaran.runtime.storage.identity import read_identity as read_identity
 from trimaran.runtime.storage.stores import OpenDirectory as OpenDirectory
 from trimaran.runtime.storage.stores import open_directory as open_directory
+from trimaran_server.public import open_node as open_node
 from trimaran_settings.inventory import encrypting_wrappers as encrypting_wrappers
 from trimaran_settings.inventory import has_plain_backup as has_plain_backup
 from trimaran_settings.inventory import plugin_inventory as plugin_inventory

@@ -9,7 +9,7 @@ from typing import Final
 HAD_BACKUP: Final = "trimaran.backup"
 #: A lone server has created the store empty, without a backup.
 BEGAN_EMPTY: Final = "trimaran.no-backup"
-#: Only a store that a program has created empty has this file (trimaran_parts/upkeep/history_stage.py).
+#: Only a store that a program has created empty has this file (trimaran_server/upkeep/history_stage.py).
 _HISTORY_STAGE: Final = "trimaran.history"
 
 

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from trimaran.hooks.loader import Plugins
 from trimaran.node import ConfigError, NodeConfig
-from trimaran_parts.frontend_host.selection import selected_frontends
+from trimaran_server.plugins.frontends.selection import selected_frontends
 
 #: A transport with another scheme may use the certificates.
 WITHOUT_TLS: Final = ("http:", "unix:", "tcp:", "nacl:")

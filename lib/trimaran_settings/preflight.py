@@ -10,16 +10,17 @@ from trimaran.hooks.loader import KINDS, Plugins, installed, make_options
 from trimaran.hooks.log import Logger
 from trimaran.hooks.pages import PagesOptions
 from trimaran.hooks.transport import KnownPeer
+from trimaran.runtime.access.auth import open_plugins, token_setting
 from trimaran.runtime.base.config import AUTH_CALLERS, AUTH_PASSWORDS, AUTH_TOKENS, AUTO, RBAC, NodeConfig
 from trimaran.runtime.cluster.initial_cluster import checked_initial_cluster
-from trimaran.runtime.hosting.auth import open_plugins, token_setting
-from trimaran.runtime.hosting.policy import open_policies
 from trimaran.runtime.links.peers import Peers
 from trimaran.runtime.storage.identity import read_identity
 from trimaran.runtime.storage.stores import storage_plugins
 from trimaran.runtime.storage.wrappers import open_wrappers
-from trimaran_parts.assembly import PARTS
-from trimaran_parts.frontend_host.selection import Selected, selected_frontends
+from trimaran_server.lifecycle import open_tasks
+from trimaran_server.pipeline.policy import PipelinePolicies
+from trimaran_server.plugins.frontends.selection import Selected, selected_frontends
+from trimaran_server.plugins.services.host import ServiceHost
 from trimaran_support.temporary import temporary_folder
 
 _KINDS: Final = {kind.name: kind for kind in KINDS}
@@ -72,10 +73,9 @@ async def check_plugins(config: NodeConfig, plugins: Plugins, log: Logger) -> No
             observer = plugins.load(_KINDS["observer"], name)
             make_options(observer, config.plugin_options.get(f"observer.{observer.name}", {}))
     open_wrappers(config, plugins, log)
-    PARTS.services(config, plugins, log)
-    if config.tasks:
-        PARTS.tasks(config, plugins, log)
-    async with open_policies(replace(config, observers=()), plugins, log, PARTS.observers) as policies:
+    ServiceHost(config, plugins, log)
+    open_tasks(config, plugins, log)
+    async with PipelinePolicies(log).opened(replace(config, observers=()), plugins) as policies:
         open_plugins(config, plugins, log, policies)
     joins_unlisted = config.initial_cluster_state == AUTO and config.name not in config.initial_peer_urls()
     if order.open_consensus is not None and read_identity(config.data_dir) is None and not joins_unlisted:
@@ -84,8 +84,10 @@ async def check_plugins(config: NodeConfig, plugins: Plugins, log: Logger) -> No
         initial = [KnownPeer(0, url) for urls in config.initial_peer_urls().values() for url in urls]
         Peers(config, plugins, log, initial if config.clustered else (), listen=False).close()
     if selected_frontends(config) and config.auto_tls:
+        from trimaran_server.self_signed import add_certificates  # only now, because it imports cryptography
+
         with temporary_folder() as folder:  # the TLS options can be checked only with a certificate
-            _check_frontends(PARTS.self_signed(replace(config, data_dir=folder)), plugins)
+            _check_frontends(add_certificates(replace(config, data_dir=folder)), plugins)
     elif selected_frontends(config):
         _check_frontends(config, plugins)
 
@@ -93,7 +95,7 @@ async def check_plugins(config: NodeConfig, plugins: Plugins, log: Logger) -> No
 async def are_required(observers: list[Any], config: NodeConfig, plugins: Plugins, log: Logger) -> list[bool]:
     """Open and close these observers, to see which are required. Raises PluginError."""
     only_observers = replace(config, authorization=(RBAC,), admission=(), observers=observers)
-    async with open_policies(only_observers, plugins, log, PARTS.observers) as policies:
+    async with PipelinePolicies(log).opened(only_observers, plugins) as policies:
         return policies.are_required
 
 

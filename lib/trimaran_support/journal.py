@@ -1,4 +1,4 @@
-"""The messages of the journal service (trimaran_parts.maintenance.journal), through which a task reads a member's log.
+"""The messages of the journal service (trimaran_server.services.maintenance.journal), through which a task reads a member's log.
 
 Requests and responses are a google.protobuf.BytesValue with the layouts below. Pure.
 """

@@ -17,7 +17,7 @@ from trimaran.runtime.storage.stores import open_directory
 from trimaran.runtime.storage.wrappers import open_wrappers
 from trimaran.state import leases, meta
 from trimaran.state.dump import dump
-from trimaran_parts.shared_log.initial_state import FirstState
+from trimaran_server.shared_log.initial_state import FirstState
 from trimaran_tools.state_digest import LEFT_BEHIND, OWN_META
 
 _TAKEN = "a cluster already exists there: choose another location for the new one, such as another schema"

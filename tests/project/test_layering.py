@@ -19,10 +19,10 @@ from tests.public import expand, public_names, resolve
 
 KERNEL = REPOSITORY / "kernel" / "trimaran"
 PLUGINS = {path.parent.name: path.parent for path in sorted(REPOSITORY.glob("plugins/*/trimaran_*/__init__.py"))}
-#: The packages, but with each part of the node in place of trimaran_parts: a part has its own libraries.
-UNITS = {name: path for name, path in PLUGINS.items() if name != "trimaran_parts"} | {
-    f"trimaran_parts.{path.stem}": path
-    for path in sorted(PLUGINS["trimaran_parts"].glob("[!_]*"))
+#: The packages, but with each part of the node in place of trimaran_server: a part has its own libraries.
+UNITS = {name: path for name, path in PLUGINS.items() if name != "trimaran_server"} | {
+    f"trimaran_server.{path.stem}": path
+    for path in sorted(PLUGINS["trimaran_server"].glob("[!_]*"))
     if path.suffix in ("", ".py")
 }
 
@@ -56,8 +56,8 @@ _PART = "a part of the node"
 _FORMATS = "reads or writes the kernel's stored formats"
 #: The modules and packages that may use the kernel's internals, each with its reason.
 INSIDERS = {
-    **{name: _PART for name in UNITS if name.startswith("trimaran_parts.")},
-    "trimaran_support.self_signed": _PART,
+    **{name: _PART for name in UNITS if name.startswith("trimaran_server.")},
+    "trimaran_server.self_signed": _PART,
     "trimaran_settings.preflight": "opens the plugins as a starting node does",
     "trimaran_testing.sim": "the simulator replaces the node's clock, threads and disk, and checks its internal state",
     "trimaran_host.closed_store": _FORMATS,
@@ -91,26 +91,26 @@ LIBRARIES = {
         "trimaran_console", "trimaran_etcd", "trimaran_host", "trimaran_nacl", "trimaran_policy", "trimaran_testing",
         "trimaran_tools",
     },
-    "trimaran_parts.callers": {"trimaran_client"},
+    "trimaran_server.callers": {"trimaran_client"},
     "trimaran_client": {"trimaran_h2"},
     "trimaran_django": {"trimaran_client"},
     "trimaran_host": {
-        "trimaran_backup", "trimaran_client", "trimaran_etcd", "trimaran_parts.shared_log", "trimaran_settings", "trimaran_tools",
+        "trimaran_backup", "trimaran_client", "trimaran_etcd", "trimaran_server.shared_log", "trimaran_settings", "trimaran_tools",
     },
-    "trimaran_parts.metrics": {"trimaran_parts.upkeep"},
-    "trimaran_parts.maintenance": {"trimaran_snapshot", "trimaran_parts.upkeep"},
-    "trimaran_parts.assembly": {*PARTS, "trimaran_support"},
-    "trimaran_parts.service_host": {"trimaran_parts.callers", "trimaran_client"},
-    "trimaran_settings": {"trimaran_parts.assembly", "trimaran_parts.frontend_host"},
-    "trimaran_parts.shared_log": {"trimaran_parts.upkeep"},
-    "trimaran_parts.tasks": {"trimaran_parts.callers", "trimaran_client", "trimaran_parts.maintenance"},
+    "trimaran_server.metrics": {"trimaran_server.upkeep"},
+    "trimaran_server.services.maintenance": {"trimaran_snapshot", "trimaran_server.upkeep"},
+    "trimaran_server.assembly": {*PARTS, "trimaran_support"},
+    "trimaran_server.plugins.services": {"trimaran_server.callers", "trimaran_client"},
+    "trimaran_settings": {"trimaran_server.assembly", "trimaran_server.plugins.frontends"},
+    "trimaran_server.shared_log": {"trimaran_server.upkeep"},
+    "trimaran_server.plugins.tasks": {"trimaran_server.callers", "trimaran_client", "trimaran_server.services.maintenance"},
     "trimaran_testing": {
         "trimaran_backup", "trimaran_client", "trimaran_encrypted", "trimaran_etcd", "trimaran_settings",
-        "trimaran_h2", "trimaran_host", "trimaran_parts.shared_log", "trimaran_tools",
+        "trimaran_h2", "trimaran_host", "trimaran_server.shared_log", "trimaran_tools",
     },
     "trimaran_tools": {
-        "trimaran_encrypted", "trimaran_lmdb", "trimaran_parts.assembly", "trimaran_segments", "trimaran_parts.service_host",
-        "trimaran_parts.shared_log", "trimaran_snapshot", "trimaran_sqlite",
+        "trimaran_encrypted", "trimaran_lmdb", "trimaran_server.assembly", "trimaran_segments", "trimaran_server.plugins.services",
+        "trimaran_server.shared_log", "trimaran_snapshot", "trimaran_sqlite",
     },
 }  # fmt: skip
 WORLD = {
@@ -167,7 +167,7 @@ def test_pure_code_imports_no_io(folder: Path) -> None:
 
 @pytest.mark.parametrize("duty", ["auto_compaction", "corruption", "promotion", "reach", "space_alarm", "verdict"])
 def test_duty_imports_no_io(duty: str) -> None:
-    assert not [name for name in imports(UNITS["trimaran_parts.upkeep"] / f"{duty}.py") if name.split(".")[0] in WORLD]
+    assert not [name for name in imports(UNITS["trimaran_server.upkeep"] / f"{duty}.py") if name.split(".")[0] in WORLD]
 
 
 @pytest.mark.parametrize("module", ["decision", "terms"])
@@ -282,14 +282,14 @@ def test_insider_needs_its_exemption(insider: str) -> None:
 
 
 def test_parts_are_those_that_the_kernel_loads() -> None:
-    assert ENTRY_POINTS["trimaran.kernel"] == {"parts": "trimaran_parts.assembly:PARTS"}
-    loaded = ["trimaran_parts.assembly", *(name for _, name in imported(UNITS["trimaran_parts.assembly"]))]
+    assert ENTRY_POINTS["trimaran.kernel"] == {"parts": "trimaran_server.assembly:PARTS"}
+    loaded = ["trimaran_server.assembly", *(name for _, name in imported(UNITS["trimaran_server.assembly"]))]
     assert not [part for part in PARTS if not any(is_below(name, [part]) for name in loaded)]
 
 
 def test_map_of_the_parts_is_complete() -> None:
-    rows = re.findall(r"(?m)^(\w+)(?:\.py|/)  ", (PLUGINS["trimaran_parts"] / "__init__.py").read_text())
-    assert {f"trimaran_parts.{row}" for row in rows} == UNITS.keys() - PLUGINS.keys()
+    rows = re.findall(r"(?m)^(\w+)(?:\.py|/)  ", (PLUGINS["trimaran_server"] / "__init__.py").read_text())
+    assert {f"trimaran_server.{row}" for row in rows} == UNITS.keys() - PLUGINS.keys()
 
 
 def test_plugins_have_no_exemptions() -> None:

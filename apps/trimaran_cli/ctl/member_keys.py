@@ -1,6 +1,6 @@
 """Asks any member about its encryption keys, or to re-encrypt, through the one that the client is connected to.
 
-trimaran_parts/maintenance/keys.py is the other side.
+trimaran_server/services/maintenance/keys.py is the other side.
 """
 
 from __future__ import annotations

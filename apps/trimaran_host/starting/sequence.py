@@ -23,13 +23,13 @@ from trimaran.node import (
     open_node,
     plugin_inventory,
 )
-from trimaran.runtime import node as runtime
 from trimaran.runtime.storage.repair_files import is_clustered, read_peers
 from trimaran_backup.guard import after_swap, without_restore
 from trimaran_backup.launcher import Launcher
 from trimaran_host.shared.other_folders import refuse_other_folder
 from trimaran_host.starting.discovery import Discovery
 from trimaran_host.starting.refusals import require_recorded
+from trimaran_server import node as server
 from trimaran_settings.backup_mark import BEGAN_EMPTY, HAD_BACKUP, is_unrelated_to_backup
 from trimaran_settings.protections import named
 from trimaran_settings.record import read_required, selected_protections, void_record, write_record
@@ -124,7 +124,7 @@ def has_other_members(config: NodeConfig) -> bool:
 
 def is_alone(node: Node) -> bool:
     """Whether the node is its cluster's only member. Any thread may call this."""
-    return len(cast("runtime.Node", node).member.machine.members) <= 1
+    return len(cast("server.Node", node).member.machine.members) <= 1
 
 
 def is_running() -> bool:
@@ -134,7 +134,7 @@ def is_running() -> bool:
 
 def optional_observers(node: Node) -> list[str]:
     """The node's observers that are no protections."""
-    names, flags = named("observers", node.config.observers), cast(runtime.Node, node).policies.are_required
+    names, flags = named("observers", node.config.observers), cast(server.Node, node).policies.are_required
     return [name for name, is_required in zip(names, flags, strict=True) if "=" in name and not is_required]
 
 

@@ -86,7 +86,7 @@ class AlarmCauses:
 
 def _stored_bytes(host: Host) -> int:
     """A member of a shared log that has no cache keeps its state in memory."""
-    store = host.store or host.node._stores.state
+    store = host.store or host.node.replica.stores.state
     return store.size().in_use
 
 
@@ -95,7 +95,7 @@ def _unsaved_bytes(host: Host, saved_index: int, entry_bytes_max: int) -> int:
     queues, log = host.member.queues(), host.member.consensus
     proposed_bytes = queues["proposal_bytes"][0] + queues["proposals"][0] * _OVERHEAD_BYTES
     if log is None:  # a member of a shared log keeps no entries
-        if host.store is None and (applied := host.node._stores.state.get(meta.BUCKET, meta.APPLIED_KEY)):
+        if host.store is None and (applied := host.node.replica.stores.state.get(meta.BUCKET, meta.APPLIED_KEY)):
             saved_index = meta.decode_applied(applied)[0]
         return proposed_bytes + (host.member.order.commit - saved_index) * entry_bytes_max
     entries = log.tail(max(saved_index, log.first_index - 1), log.last_index)

@@ -252,7 +252,7 @@ def _is_voter(host: Host) -> bool:
 
 
 def _read_everything(host: Host) -> None:
-    with suppress(StorageError), closing(host.node._stores.state.snapshot()) as snapshot:
+    with suppress(StorageError), closing(host.node.replica.stores.state.snapshot()) as snapshot:
         for bucket in snapshot.buckets():
             list(snapshot.scan(bucket))
         list(snapshot.revisions())
@@ -272,4 +272,4 @@ def _add_stray(host: Host, kind: str) -> None:
         role = pb.Role(name=name).SerializeToString()
         machine.auth.load((), (), [(name, role)])
         batch.put(auth.ROLES_BUCKET, name, role)
-    host.node.flush_state()
+    host.node.replica.flush_state()

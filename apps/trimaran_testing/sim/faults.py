@@ -125,9 +125,9 @@ class Faults:
             world.loop.after(0, self._crash_anyway, host, life, heals)
 
         def signalled() -> None:
-            if host.member.stopped is None and not host.node.failed:  # otherwise it is ending already
+            if host.member.stopped is None and not host.node.replica.failed:  # otherwise it is ending already
                 host.stopping_life = life
-                host.node.start_soon(stop)
+                host.node.replica.start_soon(stop)
 
         if host.in_service:
             host.enter(life, signalled)

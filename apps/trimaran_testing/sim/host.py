@@ -27,11 +27,12 @@ from trimaran.order import ConfState, Consensus
 from trimaran.runtime.base.config import NEW, NodeConfig
 from trimaran.runtime.base.system import SYSTEM
 from trimaran.runtime.base.worker import Arrivals, Worker
-from trimaran.runtime.node import Node, open_node
 from trimaran.state import checksum_summary, meta
 from trimaran.state.machine import Machine
 from trimaran.state.membership import MemberInfo
 from trimaran.state.version import VERSIONS
+from trimaran_server.lifecycle import open_node
+from trimaran_server.node import Node
 from trimaran_testing.sim.disk import Disk
 from trimaran_testing.sim.guard import DurableLog, Guard
 from trimaran_testing.sim.links import Control, SimulatedLink, SimulatedTransport, address_of
@@ -229,7 +230,7 @@ class Host:
     def _storage_failed(self, call: str) -> None:
         self.world.trace("gets an error from", self, call)
         # The write that stores the first checksums takes a snapshot.
-        is_usual = self.in_service and self.has_checksums and not self.node.installing
+        is_usual = self.in_service and self.has_checksums and not self.node.replica.installing
         self.guard.failed |= call not in OPTIONAL_CALLS or not is_usual
 
     def _stepped(self) -> None:
@@ -315,7 +316,7 @@ class Host:
         """The member's election timer expires, even if it has just received a message from a leader."""
         for _ in range(0 if self.is_repairing else 2 * self.member.config.election_ticks):
             self.member.order.tick()
-        self.node.wake()
+        self.node.replica.wake()
 
     # For the checks.
 

@@ -152,7 +152,7 @@ class InvariantObserver:
         """Called in each turn, before responses are sent."""
         member, world = host.member, self._world
         self._applied_records.collect(host, member.store)
-        if host.node.failed or host.is_repairing:
+        if host.node.replica.failed or host.is_repairing:
             return
         world.stalls.check_leases(host)
         if member.is_leader:

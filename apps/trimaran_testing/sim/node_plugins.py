@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, BinaryIO, Final
 from trimaran.hooks.frontend import FrontendOptions, FrontendPlugin, Served
 from trimaran.hooks.storage import LogStore, StateStore, StorageOptions, StoragePlugin
 from trimaran.hooks.wrapper import Wrapper
-from trimaran.runtime.node import Node
+from trimaran_server.node import Node
 from trimaran_testing.sim.guard import GuardedLog, GuardedState
 from trimaran_testing.sim.programs.frontend import open_real_frontend
 from trimaran_testing.sim.storage_faults import FaultyLog, FaultyState

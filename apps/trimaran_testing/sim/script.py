@@ -215,7 +215,7 @@ class ScriptedCluster:
             await node.stop()
             stopped.append(True)
 
-        host.enter(host.life, node.start_soon, stop)
+        host.enter(host.life, node.replica.start_soon, stop)
         self.run_until(lambda: stopped)
         self.world.crashed(host, "after its stop")
 

@@ -8,9 +8,9 @@ from typing import Any, Final
 
 from trimaran.hooks.order import OrderPlugin
 from trimaran.runtime.base.worker import Arrivals, Worker
-from trimaran.runtime.node import Node
-from trimaran_parts.shared_log.cache import BUCKET
-from trimaran_parts.shared_log.core import SharedOrder, SnapshotPace
+from trimaran_server.node import Node
+from trimaran_server.shared_log.cache import BUCKET
+from trimaran_server.shared_log.core import SharedOrder, SnapshotPace
 from trimaran_testing.sim.host import Host
 from trimaran_testing.sim.shared_log import LogCalls
 

@@ -15,8 +15,8 @@ from typing import Any, Final
 
 from trimaran.hooks.order import AwayError, Batch, ChainedPosition, Position, TrimmedError, View
 from trimaran.runtime.base.worker import result_of
-from trimaran_parts.shared_log.progress import differs
-from trimaran_parts.shared_log.snapshot import LoadedSnapshot
+from trimaran_server.shared_log.progress import differs
+from trimaran_server.shared_log.snapshot import LoadedSnapshot
 from trimaran_testing.sim.loop import SECOND_US, between
 from trimaran_testing.sim.system import EPOCH_S, SimulatedJobs
 

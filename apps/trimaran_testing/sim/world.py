@@ -346,7 +346,7 @@ class World:
                     "liveness",
                     f"{host} has applied {host.seen_applied}; {index} was committed before that, without faults",
                 )
-            if problem := host.node.progress.problem:
+            if problem := host.node.replica.progress.problem:
                 raise Violation("liveness", f"{host} still reports that {problem}, without faults")
 
     def _drain(self) -> None:

@@ -6,7 +6,7 @@ A plugin provides one of two kinds:
   in.
 * a **shared log**: the entries are in one place that all members reach, such as a database. Members need no links, no
   storage of their own, and no configuration of each other. The log also elects a leader, relays messages between members
-  and stores their snapshot. trimaran_parts.shared_log does the rest: it batches proposals, serves linearizable reads,
+  and stores their snapshot. trimaran_server.shared_log does the rest: it batches proposals, serves linearizable reads,
   and decides when to save a snapshot and trim the log.
 
 Source: docs/plugins/order.md.

@@ -4,9 +4,6 @@ base/         what all parts share
 parts/        what a member is made of
 member.py     the member, with its order of entries, its state, and the requests that wait for either
 waits.py      what steps can wait for in a member
-broadcast.py  one call to several members
 duties/       background work
 access/       who the caller is, and what it may do
-pipeline/     the stages of every request
-services/     the handlers of KV, Watch, Lease and Cluster
 """

@@ -82,18 +82,6 @@ class OpenCall(Protocol):
     def fail(self, error: ApiError) -> None: ...
 
 
-class MemberListener(Protocol):
-    """The request pipeline, as its member sees it."""
-
-    def auth_changed(self, dead_tokens: Sequence[str | None]) -> None:
-        """Users or roles have changed. The tokens of these users are revoked; None stands for all users."""
-        ...
-
-    def leases_expired(self, result: ApplyResult) -> None:
-        """An expiry that this member proposed as the leader has been applied, or has failed."""
-        ...
-
-
 class Member(MemberCore):
     """See the module. Services may read all attributes; only the methods change them."""
 
@@ -115,7 +103,10 @@ class Member(MemberCore):
         self.consensus = order.consensus
         self.replication: Replication = replication or LocalLog(order, config)
         self.hub = WatchHub(machine.store)
-        self.listeners: list[MemberListener] = []
+        #: Called when users or roles have changed, with the users whose tokens are revoked; None stands for all.
+        self.on_auth_changed: Callable[[Sequence[str | None]], None] | None = None
+        #: Called when an expiry that this member proposed as the leader has been applied, or has failed.
+        self.on_leases_expired: Callable[[ApplyResult], None] | None = None
         self.stored_bytes = 0
         #: Whether this member is a learner, which does not vote; api/services.py says what it serves.
         self.is_learner = False
@@ -288,9 +279,6 @@ class Member(MemberCore):
         self._open_calls.pop(call, None)
 
     # Called by the runtime.
-
-    def add_listener(self, listener: MemberListener) -> None:
-        self.listeners.append(listener)
 
     def start_tracing(self, clock: Callable[[], int]) -> RequestTraces:
         """Returns the existing traces if it has been called before."""
@@ -605,12 +593,12 @@ class Member(MemberCore):
     # Called by the applier.
 
     def _auth_changed(self, dead_tokens: Sequence[str | None]) -> None:
-        for listener in self.listeners:
-            listener.auth_changed(dead_tokens)
+        if self.on_auth_changed is not None:
+            self.on_auth_changed(dead_tokens)
 
     def _leases_expired(self, result: ApplyResult) -> None:
-        for listener in self.listeners:
-            listener.leases_expired(result)
+        if self.on_leases_expired is not None:
+            self.on_leases_expired(result)
 
     def _apply_config(self, entry: Entry) -> ApplyResult:
         consensus = self.replication.consensus_for(CHANGING_MEMBERS)

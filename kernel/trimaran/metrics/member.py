@@ -1,6 +1,6 @@
 """MemberMetrics: the counters of one member, increased where events happen, and read on request.
 
-Owns only numbers; public names and meanings are in trimaran_parts.metrics. A member keeps one object while it runs, even
+Owns only numbers; public names and meanings are in trimaran_server.metrics. A member keeps one object while it runs, even
 if a snapshot replaces its state. These values never affect the state: members may differ in all of them.
 """
 

@@ -32,7 +32,7 @@ class NodeRemovedError(NodeError):
 
 
 class Failures:
-    """The base class of Node. Its stores, turns and links call these methods."""
+    """The base class of Replica. Its stores, turns and links call these methods."""
 
     def __init__(self, config: NodeConfig, member: Member, host: TrioHost, data_dir: DataDir | None) -> None:
         self.config = config

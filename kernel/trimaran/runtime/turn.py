@@ -19,7 +19,7 @@ from trimaran.state.membership import Membership
 
 
 class TurnOwner(Protocol):
-    """The node, as its turns see it."""
+    """The replica, as its turns see it."""
 
     @property
     def failed(self) -> bool:

@@ -286,10 +286,8 @@ class Claim(Named):
     def _end_after_close(self, error: BaseException | None) -> None:
         """Its block ends without a client. Any thread may call this."""
         self._holders.end(self)
-        if self._kept_until is None:  # the close has released it, as at the interpreter's exit or a node's failure
-            is_lost = not self.session.orphaned
-        else:
-            is_lost = lease_expiry.now() >= self._kept_until
+        # Unless it was kept, the close has released it, as at the interpreter's exit or a node's failure.
+        is_lost = not self.session.orphaned if self._kept_until is None else lease_expiry.now() >= self._kept_until
         if is_lost and error is None and not self._is_loss_known:
             raise self._loss_error(f"{self._what} is lost: its client was closed")
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from collections import namedtuple
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, TypeVar
@@ -14,11 +15,13 @@ from trimaran.api.call import StreamHandler
 from trimaran.api.services import RPCS
 from trimaran.hooks.log import QuietLog
 from trimaran.hooks.services import ServicesOptions
+from trimaran.member.access.auth_port import NoProviders
+from trimaran.member.access.authorization import AccessControl
+from trimaran.member.access.authorizers import Chain
+from trimaran.member.access.callers import CallerResolver
 from trimaran.member.base.config import MemberConfig
 from trimaran.member.member import Member
 from trimaran.member.parts.log_write import LogWrite
-from trimaran.member.pipeline.pipeline import Pipeline
-from trimaran.member.services import cluster, kv, lease, watch
 from trimaran.mvcc.values import UNLIMITED
 from trimaran.raft import Config, ConfState, Entry, HardState, Raft
 from trimaran.runtime.base.config import NodeConfig
@@ -27,9 +30,11 @@ from trimaran.state.machine import Machine
 from trimaran.state.membership import cluster_id, initial_members
 from trimaran_diagnostics.slow_log import SlowLogOptions
 from trimaran_memory.state import MemoryState
-from trimaran_parts.assembly import PARTS
-from trimaran_parts.service_host.activity import NodeActivity
-from trimaran_parts.service_host.host import serve_methods
+from trimaran_server.pipeline.pipeline import Pipeline
+from trimaran_server.plugins.services.activity import NodeActivity
+from trimaran_server.plugins.services.host import serve_methods
+from trimaran_server.services import auth as auth_service
+from trimaran_server.services import cluster, kv, lease, maintenance, watch
 
 M = TypeVar("M")
 
@@ -102,12 +107,26 @@ class NoPort:
         done(OSError("no snapshots here"))
 
 
+#: `enforces`: `links` is more than the stored roles. `observers` is None if there are none.
+PolicyPlugins = namedtuple("PolicyPlugins", "port links enforces checks observers")
+
+
+class NoPlugins:
+    def run(self, plugin, *_):
+        raise AssertionError(f"there is no plugin {plugin}")
+
+    failed = run
+
+
 def serve(plain, port=None, extra=(), *, auth=None, plugins=None):
     """Give a PlainMember or a PlainPeer a new pipeline, with the default services plugins. It keeps its auth plugins."""
-    if plain.member.listeners:
-        auth = auth or plain.member.listeners.pop().callers.port
-        plain.member.listeners.clear()
-    plain.pipeline = Pipeline(plain.member, auth, plugins)
+    member, earlier = plain.member, getattr(plain, "pipeline", None)
+    if earlier is not None and earlier.member is member:
+        auth = auth or earlier.callers.port
+    plugins = plugins or PolicyPlugins(NoPlugins(), [], False, [], None)
+    callers = CallerResolver(member, auth or NoProviders(), member.host.now)
+    chain = Chain(member, callers, plugins.port, plugins.links, enforces=plugins.enforces)
+    plain.pipeline = Pipeline(AccessControl(member, callers, chain), plugins.checks, plugins.observers)
     plain.activity = NodeActivity(NodeConfig())
     diagnostics = trimaran_diagnostics.trimaran_services().open(
         ServicesOptions(QuietLog(), SlowLogOptions(), plain.activity)
@@ -116,8 +135,8 @@ def serve(plain, port=None, extra=(), *, auth=None, plugins=None):
     methods = [*trimaran_concurrency.METHODS, *trimaran_health.METHODS, *diagnostics, *extra]
     for service in (cluster, kv, lease, watch):
         plain.pipeline.serve(service.handlers(plain.member))
-    plain.pipeline.serve(PARTS.auth_service(plain.pipeline))
-    plain.pipeline.serve(PARTS.maintenance_service(plain.pipeline, port or NoPort()))
+    plain.pipeline.serve(auth_service.handlers(plain.pipeline))
+    plain.pipeline.serve(maintenance.handlers(plain.pipeline, port or NoPort()))
     serve_methods(plain.pipeline, methods)
     plain.methods = plain.pipeline.methods
 

@@ -21,8 +21,8 @@ from trimaran.state.entry import Kind
 from trimaran.state.machine import Machine
 from trimaran.state.membership import MemberInfo, cluster_id, initial_members
 from trimaran_memory.state import MemoryState
-from trimaran_parts.upkeep.corruption import CorruptionCheck
-from trimaran_parts.upkeep.promotion import Promoter
+from trimaran_server.upkeep.corruption import CorruptionCheck
+from trimaran_server.upkeep.promotion import Promoter
 
 
 class PlainPeer:

@@ -12,9 +12,9 @@ from tests.kernel.member.plain import PlainCall
 from trimaran.api import errors
 from trimaran.api import messages as pb
 from trimaran.api.call import InProcess
+from trimaran.runtime.access.passwords import PasswordChecks
 from trimaran.state.entry import Kind, decode_entry
-from trimaran_parts.users.attempts import FREE_FAILURES, LONGEST_WAIT_S, REMEMBERED_MAX, WAITING_MAX, Attempts
-from trimaran_parts.users.passwords import PasswordChecks
+from trimaran_server.services.auth.attempts import FREE_FAILURES, LONGEST_WAIT_S, REMEMBERED_MAX, WAITING_MAX, Attempts
 
 KV, LEASE, WATCH = "/etcdserverpb.KV/", "/etcdserverpb.Lease/", "/etcdserverpb.Watch/Watch"
 LOCK = "/v3lockpb.Lock/Lock"
@@ -453,7 +453,7 @@ def test_refused_check_counts_as_a_failure_only_if_it_may_have_tested_a_guess(gu
 
 
 def test_login_that_a_full_queue_refuses_is_no_failure_with_external_passwords(guarded, monkeypatch):
-    monkeypatch.setattr("trimaran_parts.users.passwords.WAITING_MAX", 0)
+    monkeypatch.setattr("trimaran.runtime.access.passwords.WAITING_MAX", 0)
     guarded.port.passwords_elsewhere = True
     guarded.port.verify = PasswordChecks(SimpleNamespace(passwords=None, elsewhere=object()), None, None, None).verify
     for _ in range(FREE_FAILURES + 1):  # a delayed one would have no status yet

@@ -15,9 +15,10 @@ from trimaran.mvcc.batch import WriteBatch
 from trimaran.mvcc.hash import hash_kv
 from trimaran.mvcc.revision import Revision
 from trimaran.mvcc.store import KeyValueHash
+from trimaran.runtime.cluster.damage import Outvoted
 from trimaran.state.entry import Kind
-from trimaran_parts.upkeep.corruption import UNREACHABLE_S, Comparison, Outvoted
-from trimaran_parts.upkeep.verdict import Fingerprint, conclude, decode_fingerprint
+from trimaran_server.upkeep.corruption import UNREACHABLE_S, Comparison
+from trimaran_server.upkeep.verdict import Fingerprint, conclude, decode_fingerprint
 
 ALARM = "/etcdserverpb.Maintenance/Alarm"
 PUT = "/etcdserverpb.KV/Put"

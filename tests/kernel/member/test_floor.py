@@ -13,7 +13,7 @@ from trimaran.state.cluster_version import Step, encode_version
 from trimaran.state.entry import Kind
 from trimaran.state.membership import MemberInfo
 from trimaran.state.version import FLOOR, VERSIONS
-from trimaran_parts.upkeep.schedule import once_led
+from trimaran_server.upkeep.schedule import once_led
 
 PUT = "/etcdserverpb.KV/Put"
 GRANT = "/etcdserverpb.Lease/LeaseGrant"

@@ -20,7 +20,7 @@ from trimaran.api.messages import (
 from trimaran.member import member as member_module
 from trimaran.member.base.config import CATCH_UP_ENTRIES, AutoCompactionMode, MemberConfig
 from trimaran.member.parts import proposals
-from trimaran_parts.upkeep import auto_compaction
+from trimaran_server.upkeep import auto_compaction
 
 PUT = "/etcdserverpb.KV/Put"
 RANGE = "/etcdserverpb.KV/Range"

@@ -7,7 +7,7 @@ from trimaran.api.errors import NoLeader
 from trimaran.api.learner_policy import LearnerMode, LearnerPolicy
 from trimaran.api.messages import MemberAddRequest, PutRequest, WatchCreateRequest, WatchRequest
 from trimaran.member.duties.version_keeper import VersionKeeper
-from trimaran_parts.upkeep import reach
+from trimaran_server.upkeep import reach
 
 PUT = "/etcdserverpb.KV/Put"
 

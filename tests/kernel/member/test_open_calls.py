@@ -28,7 +28,7 @@ from trimaran.api.messages import (
 from trimaran.member.base.condition import Event
 from trimaran.member.base.timers import Timers
 from trimaran.member.member import NO_LEADER_ELECTIONS, PIECES_PER_TURN
-from trimaran.member.services import watch as watch_module
+from trimaran_server.services import watch as watch_module
 
 PUT = "/etcdserverpb.KV/Put"
 RANGE = "/etcdserverpb.KV/Range"
@@ -175,7 +175,7 @@ def test_renewals_wait_for_a_client_that_does_not_read() -> None:
 
 
 def test_too_many_renewals_waiting_end_the_stream_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("trimaran.member.services.lease.RENEWALS_MAX", 4)
+    monkeypatch.setattr("trimaran_server.services.lease.RENEWALS_MAX", 4)
     plain = PlainMember()
     call, handler = plain.stream(KEEP_ALIVE)
     call.room = 1

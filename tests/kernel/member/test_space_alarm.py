@@ -7,7 +7,7 @@ from tests.kernel.member.plain_cluster import PlainCluster
 from trimaran.api import errors
 from trimaran.api import messages as pb
 from trimaran.member.base.config import MemberConfig
-from trimaran_parts.upkeep import space_alarm
+from trimaran_server.upkeep import space_alarm
 
 PUT, ALARM = "/etcdserverpb.KV/Put", "/etcdserverpb.Maintenance/Alarm"
 QUOTA = 1000

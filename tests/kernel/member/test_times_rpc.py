@@ -12,7 +12,7 @@ from trimaran.api import messages as pb
 from trimaran.api.errors import from_status
 from trimaran.api.learner_policy import LearnerMode, LearnerPolicy
 from trimaran_client import Client
-from trimaran_parts.maintenance.times import TIMES_PATH
+from trimaran_server.services.maintenance.times import TIMES_PATH
 
 
 class PlainBackend:

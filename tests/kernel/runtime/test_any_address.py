@@ -8,7 +8,7 @@ import trio
 from tests.servers import free_port
 from tests.system.durability.nodes import QUIET
 from trimaran.runtime.base.config import NodeConfig
-from trimaran.runtime.node import open_node
+from trimaran_server.lifecycle import open_node
 
 
 @pytest.mark.parametrize("hosts", [["0.0.0.0"], ["0.0.0.0", "[::1]"], ["[::1]", "0.0.0.0"]], ids=",".join)

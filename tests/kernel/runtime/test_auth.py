@@ -13,11 +13,11 @@ import trio
 from trimaran.api import errors
 from trimaran.hooks.auth import AuthError, AuthOptions, AuthPlugin, Bearer
 from trimaran.hooks.loader import PluginError
+from trimaran.runtime.access.auth import AuthProviders, token_setting
+from trimaran.runtime.access.passwords import THREADS, WAITING_MAX, OpenedPlugins
 from trimaran.runtime.base.config import ConfigError, NodeConfig
-from trimaran.runtime.hosting.auth import AuthProviders, OpenedPlugins, token_setting
 from trimaran_client import open_node
-from trimaran_parts.users import SIGN_INS_MAX
-from trimaran_parts.users.passwords import THREADS, WAITING_MAX, PasswordChecks
+from trimaran_server.services.auth import SIGN_INS_MAX
 from trimaran_testing.recording import KeptLog
 
 
@@ -76,7 +76,7 @@ async def until(condition: Callable[[], bool]) -> None:
 
 
 def providers(passwords: Any) -> AuthProviders:
-    return AuthProviders(OpenedPlugins(passwords, NoTokens(), ()), Loop(), KeptLog(), PasswordChecks)
+    return AuthProviders(OpenedPlugins(passwords, NoTokens(), ()), Loop(), KeptLog())
 
 
 def test_passwords_are_checked_on_a_bounded_number_of_threads_and_a_bounded_number_waits() -> None:
@@ -174,7 +174,7 @@ def verified(directory: Directory, log: KeptLog, *asked: tuple[str, bytes | None
     answers: list[Any] = []
 
     async def main() -> None:
-        made = AuthProviders(OpenedPlugins(passwords, NoTokens(), (), directory), Loop(), log, PasswordChecks)
+        made = AuthProviders(OpenedPlugins(passwords, NoTokens(), (), directory), Loop(), log)
         for number, each in enumerate(asked, 1):
             made.verify(*each, answers.append)
             await until(lambda number=number: len(answers) == number)
@@ -291,7 +291,7 @@ def test_plugin_failure_is_not_a_wrong_password_and_its_text_is_not_leaked() -> 
     log = KeptLog()
 
     async def main() -> None:
-        made = AuthProviders(OpenedPlugins(Broken(), BrokenTokens(), ()), Loop(), log, PasswordChecks)
+        made = AuthProviders(OpenedPlugins(Broken(), BrokenTokens(), ()), Loop(), log)
         with pytest.raises(errors.ApiError, match="the auth plugin failed") as refused:
             made.issue("u", 1)
         assert "secret" not in refused.value.text
@@ -321,7 +321,7 @@ def test_token_that_arrives_twice_is_adopted_once():
     tokens = SharedTokens()
 
     async def main():
-        made = AuthProviders(OpenedPlugins(SlowPasswords(), tokens, ()), Loop(), KeptLog(), PasswordChecks)
+        made = AuthProviders(OpenedPlugins(SlowPasswords(), tokens, ()), Loop(), KeptLog())
         made.adopt("t", "u", 1)
         made.adopt("t", "u", 1)
         await made.close()
@@ -337,7 +337,7 @@ def test_token_plugin_that_raises_adopts_and_confirms_nothing():
         raise RuntimeError
 
     async def main():
-        made = AuthProviders(OpenedPlugins(SlowPasswords(), tokens, ()), Loop(), log, PasswordChecks)
+        made = AuthProviders(OpenedPlugins(SlowPasswords(), tokens, ()), Loop(), log)
         tokens.adopt = fail
         made.adopt("t", "u", 1)
         assert made.resolve_local("t") is None

@@ -22,15 +22,15 @@ from trimaran.node import check_plugins
 from trimaran.raft import Message, MessageKind
 from trimaran.runtime.base.config import AUTO, NEW, ConfigError, NodeConfig
 from trimaran.runtime.links.greeting import Greeting, Purpose
-from trimaran.runtime.node import open_node
 from trimaran.runtime.storage.identity import mark_removed
 from trimaran.runtime.storage.stores import open_directory
 from trimaran.state.cluster_version import Step, encode_version
 from trimaran.state.entry import Kind
 from trimaran.state.version import Version
-from trimaran_parts.autojoin import engine
-from trimaran_parts.autojoin.admission import Admission, unproved_claim
-from trimaran_parts.autojoin.protocol import JoinRequest, JoinResponse, Newcomer, Standing
+from trimaran_server.autojoin import engine
+from trimaran_server.autojoin.admission import Admission, unproved_claim
+from trimaran_server.autojoin.protocol import JoinRequest, JoinResponse, Newcomer, Standing
+from trimaran_server.lifecycle import open_node
 
 
 def settings(tmp_path, name="a", **changes):
@@ -60,7 +60,7 @@ async def alone(config):
 
 async def ask(node, request):
     """The response; None if the link is closed without one."""
-    link = await node.peers.dial(node.peers.urls[0], Greeting(Purpose.JOIN, 0, 0, 0))
+    link = await node.replica.peers.dial(node.replica.peers.urls[0], Greeting(Purpose.JOIN, 0, 0, 0))
     try:
         with suppress(LinkError):
             await link.send([request])
@@ -148,13 +148,13 @@ def test_member_that_has_not_applied_a_ban_does_not_admit_the_name(tmp_path, mon
 
     async def main():
         async with alone(config) as leader, open_node(learner, log=QUIET) as lagging:
-            send, members = leader.peers.send, leader.member.machine.members
+            send, members = leader.replica.peers.send, leader.member.machine.members
 
             def send_no_entries(to, message, **options):
                 if not (isinstance(message, Message) and message.kind is MessageKind.APPEND):
                     send(to, message, **options)
 
-            monkeypatch.setattr(leader.peers, "send", send_no_entries)
+            monkeypatch.setattr(leader.replica.peers, "send", send_no_entries)
             await set_ban(leader, "b")
             removed = members.removed()
             assert "removed permanently" in (await ask_as(lagging, newcomer(tmp_path, "b", config))).reason

@@ -19,7 +19,7 @@ from trimaran.api.messages import (
     RangeRequest,
 )
 from trimaran.runtime.base.config import ConfigError
-from trimaran.runtime.node import Node
+from trimaran_server.node import Node
 from trimaran_testing.cluster import LocalCluster, open_cluster
 
 RANGE = "/etcdserverpb.KV/Range"

@@ -19,12 +19,12 @@ from trimaran.hooks.wrapper import Wrapper, WrapperPlugin
 from trimaran.mvcc.batch import WriteBatch
 from trimaran.runtime.base.system import SYSTEM, System
 from trimaran.runtime.failure import NodeError
-from trimaran.runtime.node import open_node
 from trimaran.runtime.storage.spool import IncomingFile, Spool
 from trimaran.runtime.storage.stores import open_stores
 from trimaran.runtime.storage.wrappers import Wrappers
 from trimaran_encrypted.cipher import new_key
 from trimaran_encrypted.key_file import KeyFile, write_key_file
+from trimaran_server.lifecycle import open_node
 from trimaran_testing.cluster import open_cluster
 from trimaran_testing.recording import KeptLog
 
@@ -67,7 +67,7 @@ class SmallDisk(System, Wrapper):
 async def fill(node, mib):
     for n in range(mib):
         assert await put(node, b"k%d" % n, bytes(MIB))
-    node.flush_state()
+    node.replica.flush_state()
     await until(lambda: not node.member.unsaved and node.member.batches_saved == node.member.save_mark)
 
 

@@ -15,10 +15,10 @@ from trimaran.raft import Entry, EntryKind, HardState
 from trimaran.recipes import save_snapshot_blocking
 from trimaran.runtime.base.config import AUTO, EXISTING, NEW, ConfigError
 from trimaran.runtime.cluster import lone_member
-from trimaran.runtime.node import open_node
 from trimaran.state.machine import Machine
 from trimaran.state.membership import MemberInfo, cluster_id
 from trimaran_memory.state import MemoryState
+from trimaran_server.lifecycle import open_node
 from trimaran_tools.restore import run_restore
 
 

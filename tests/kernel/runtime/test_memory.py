@@ -9,7 +9,7 @@ from trimaran.hooks.log import QuietLog
 from trimaran.mvcc.values import UNLIMITED
 from trimaran.runtime.base.config import NodeConfig
 from trimaran.runtime.base.memory import ASSUMED_BYTES, memory_bytes
-from trimaran.runtime.node import open_node
+from trimaran_server.lifecycle import open_node
 
 MIB = 1024 * 1024
 CASES = {

@@ -30,7 +30,7 @@ from trimaran.hooks.storage import (
 )
 from trimaran.runtime.base.config import NodeConfig
 from trimaran.runtime.failure import NodeError
-from trimaran.runtime.node import open_node
+from trimaran_server.lifecycle import open_node
 from trimaran_snapshot.bolt import BoltFile
 from trimaran_snapshot.etcd_database import read_parts
 
@@ -197,7 +197,7 @@ def test_bug_in_a_turn_started_by_another_thread_propagates(tmp_path: Path) -> N
 
     async def run() -> None:
         async with open_node(config(tmp_path, "memory"), log=QUIET) as node:
-            node._stores.state_worker.submit(lambda: None, lambda _: node.in_turn(bug))
+            node.replica.stores.state_worker.submit(lambda: None, lambda _: node.replica.in_turn(bug))
             await trio.sleep_forever()
 
     async def main() -> None:
@@ -213,15 +213,15 @@ def test_thread_result_after_the_node_has_closed_is_dropped(tmp_path: Path) -> N
 
     async def main() -> None:
         async with open_node(config(tmp_path, "memory"), log=QUIET) as node:
-            late = partial(node.start_soon, trio.lowlevel.checkpoint)
-            node._stores.snapshot_worker.submit(ended.wait, lambda _: node.in_turn(late))
-            close = node._stores.state_worker.close
+            late = partial(node.replica.start_soon, trio.lowlevel.checkpoint)
+            node.replica.stores.snapshot_worker.submit(ended.wait, lambda _: node.replica.in_turn(late))
+            close = node.replica.stores.state_worker.close
 
             async def closing() -> None:
                 ended.set()
                 await close()
 
-            node._stores.state_worker.close = closing  # type: ignore[method-assign]
+            node.replica.stores.state_worker.close = closing  # type: ignore[method-assign]
 
     trio.run(main)
 

@@ -10,8 +10,8 @@ from trimaran.hooks.auth import AuthError, AuthPlugin
 from trimaran.hooks.loader import Plugins
 from trimaran.metrics.family import Family, FamilyKind, Sample, gauge
 from trimaran.node import NodeConfig, check_plugins
-from trimaran.runtime.node import open_node
 from trimaran.runtime.storage.stores import open_stores
+from trimaran_server.lifecycle import open_node
 from trimaran_testing import CallersContract, Provider
 from trimaran_testing.recording import KeptLog
 

@@ -15,10 +15,10 @@ from trimaran.hooks.wrapper import ForwardingState
 from trimaran.member.base.config import MemberConfig
 from trimaran.runtime.base.jobs import StoreJobs
 from trimaran.runtime.failure import NodeError
-from trimaran.runtime.node import open_node
 from trimaran.runtime.storage.spool import Spool
 from trimaran.runtime.storage.stores import StoreWork
-from trimaran_parts.upkeep.reclaim import DEFRAGMENT_USED_BYTES_MAX, Reclaimer
+from trimaran_server.lifecycle import open_node
+from trimaran_server.upkeep.reclaim import DEFRAGMENT_USED_BYTES_MAX, Reclaimer
 
 MB = 1_000_000
 
@@ -29,7 +29,7 @@ def test_store_shrinks_after_a_compaction_without_further_requests(tmp_path, sto
         async with open_node(config(tmp_path, storage), log=QUIET) as node:
             for _ in range(45):
                 await call(node, PUT, PutRequest(key=b"k", value=bytes(MB)))
-            node.flush_state()
+            node.replica.flush_state()
             await call(node, "/etcdserverpb.KV/Compact", CompactionRequest(revision=46))
             with trio.fail_after(60):
                 while node.member.machine.compacting or node.member.unsaved or node.member.stored_bytes > 4 * MB:

@@ -18,8 +18,8 @@ from trimaran.hooks.loader import Plugins
 from trimaran.hooks.storage import StorageCorruptError, StorageError, StorageForeignError
 from trimaran.mvcc.batch import WriteBatch
 from trimaran.runtime.base.system import System
+from trimaran.runtime.cluster.repair_policy import HISTORY, KEPT, delay_s
 from trimaran.runtime.failure import NodeError
-from trimaran.runtime.node import open_node
 from trimaran.runtime.storage.spool import IncomingFile
 from trimaran.runtime.storage.stores import open_directory
 from trimaran.state import meta
@@ -27,8 +27,8 @@ from trimaran.state.entry import Kind
 from trimaran.state.version import VERSIONS
 from trimaran_encrypted.cipher import new_key
 from trimaran_encrypted.key_file import KeyFile, write_key_file
-from trimaran_parts.upkeep.corruption import CorruptionCheck
-from trimaran_parts.upkeep.repair_policy import HISTORY, KEPT, delay_s
+from trimaran_server.lifecycle import open_node
+from trimaran_server.upkeep.corruption import CorruptionCheck
 from trimaran_testing.cluster import open_cluster
 from trimaran_testing.recording import KeptLog
 
@@ -64,8 +64,8 @@ def lose_a_record(node):
     """Below the checksums of a running member."""
     batch = WriteBatch()
     batch.dropped = [(2, 0)]
-    node._stores.state_worker.submit(lambda: node._stores.state.inner.commit(batch), lambda _: None)
-    return node._stores.drain()
+    node.replica.stores.state_worker.submit(lambda: node.replica.stores.state.inner.commit(batch), lambda _: None)
+    return node.replica.stores.drain()
 
 
 async def value_at(cluster, name):
@@ -145,7 +145,7 @@ async def test_learner_is_repaired(tmp_path, when):
             overwrite(tmp_path / "m4", b"account", b"bccount")
             await cluster.start("m4")
         else:
-            cluster.nodes["m4"].store_failed("state", StorageCorruptError("damaged"))
+            cluster.nodes["m4"].replica.store_failed("state", StorageCorruptError("damaged"))
         await cluster.until(lambda: cluster.events.named("repair_finished"))
         assert (cluster.nodes["m4"].member.is_learner, cluster.nodes["m4"].metrics.repairs) == (True, 1)
         assert (await cluster.clients["m4"].get("account", serializable=True)).value == VALUE
@@ -156,7 +156,7 @@ async def test_repaired_member_keeps_its_vote(tmp_path):
     async with filled(tmp_path) as cluster:
         node = next(each for each in cluster.nodes.values() if each is not cluster.leader and each.member.order.vote)
         status = node.member.order.status()
-        node.store_failed("state", StorageCorruptError("damaged"))
+        node.replica.store_failed("state", StorageCorruptError("damaged"))
         await cluster.until(lambda: cluster.events.named("repair_finished"))
         after = node.member.order.status()
         assert after.term > status.term or (after.term, after.vote) == (status.term, status.vote)
@@ -371,7 +371,7 @@ async def test_damaged_files_are_deleted_if_the_disk_is_nearly_full(tmp_path, mo
     async with filled(tmp_path) as cluster:
         await cluster.stop("m2")
         overwrite(tmp_path / "m2")
-        monkeypatch.setattr("trimaran_parts.upkeep.repair_policy.RESERVE_BYTES", 1 << 60)
+        monkeypatch.setattr("trimaran.runtime.cluster.repair_policy.RESERVE_BYTES", 1 << 60)
         await cluster.start("m2")
         assert (await value_at(cluster, "m2"), (tmp_path / "m2" / KEPT).exists()) == (VALUE, False)
 
@@ -383,7 +383,7 @@ async def test_repair_waits_until_the_pages_of_its_snapshot_fit(tmp_path, monkey
         with monkeypatch.context() as patch:
             patch.setattr("trimaran_sqlite.state.SqliteState.install_bytes", lambda *_: 1 << 60)
             await lose_a_record(node := cluster.nodes[name := follower(cluster)])
-            node.store_failed("state", StorageCorruptError("damaged"))
+            node.replica.store_failed("state", StorageCorruptError("damaged"))
             await cluster.until(lambda: str(cluster.events.named("repair_waiting")).count("not enough disk space") > 1)
             assert (tmp_path / name / "damaged/state.db").exists()
             assert not cluster.events.named("damaged_files_deleted")
@@ -411,7 +411,7 @@ def waits_for_space(cluster, work):
 @under_trio
 async def test_repair_that_waits_for_space_keeps_its_damaged_files(tmp_path, disk, restarts, fetch_fails):
     async with filled(tmp_path) as cluster:
-        cluster.nodes["m2"].store_failed("state", StorageCorruptError("damaged"))
+        cluster.nodes["m2"].replica.store_failed("state", StorageCorruptError("damaged"))
         await waits_for_space(cluster, "the repaired state")
         kept = contents(folder := tmp_path / "m2" / KEPT)
         if restarts:
@@ -433,7 +433,7 @@ async def test_retry_after_the_damaged_files_were_deleted_sets_no_empty_store_as
     if deleter == "repair":
         disk.needed_bytes = disk.spare_bytes + 1
     async with filled(tmp_path) as cluster:
-        cluster.nodes["m2"].store_failed("state", StorageCorruptError("damaged"))
+        cluster.nodes["m2"].replica.store_failed("state", StorageCorruptError("damaged"))
         await waits_for_space(cluster, "the repaired state")
         if deleter == "operator":
             shutil.rmtree(tmp_path / "m2" / KEPT)
@@ -452,7 +452,7 @@ async def test_member_whose_disk_fails_waits_longer_before_each_snapshot(tmp_pat
         with monkeypatch.context() as patch:
             patch.setattr(IncomingFile, "write", fail)
             await lose_a_record(node := cluster.nodes[follower(cluster)])
-            node.store_failed("state", StorageCorruptError("damaged"))
+            node.replica.store_failed("state", StorageCorruptError("damaged"))
             await cluster.until(lambda: len(cluster.events.named("repair_waiting")) == 2)
         await cluster.until(lambda: cluster.events.named("repair_finished"))
         assert [each["seconds"] for each in cluster.events.named("repair_waiting")] == [1, 2]
@@ -525,8 +525,8 @@ async def test_member_leaves_the_consensus_before_it_waits_for_its_log(tmp_path)
     """Under load, a follower's log is never idle."""
     async with filled(tmp_path) as cluster:
         node, orders = cluster.nodes[follower(cluster)], []
-        drain = node.recovery.drain
-        node.recovery.drain = lambda: orders.append(node.member.order.consensus) or drain()
+        drain = node.replica.recovery.drain
+        node.replica.recovery.drain = lambda: orders.append(node.member.order.consensus) or drain()
         node.member.fail(StorageCorruptError("damaged"))
         await cluster.until(lambda: cluster.events.named("repair_finished"))
         assert orders == [None]
@@ -540,19 +540,19 @@ async def test_repaired_member_sends_the_snapshot_that_it_needs_for_a_quorum(tmp
         while node.member.consensus.first_index < 40:
             await cluster.clients["m1"].put("late", b"on m1 and m2")
         await cluster.clients["m2"].get("late")
-        repair = node.engine.repair
+        repair = node.replica.engine.repair
 
         async def repair_and_lose_the_source(*arguments):
-            replace_state = arguments[1].repairs.replace_state
+            replace_state = node.replica.engine.repairs.replace_state
 
             async def then_stop(*given):
                 await replace_state(*given)
                 await cluster.stop("m2")
 
-            arguments[1].repairs.replace_state = then_stop
+            node.replica.engine.repairs.replace_state = then_stop
             await repair(*arguments)
 
-        node.engine.repair = repair_and_lose_the_source
+        node.replica.engine.repair = repair_and_lose_the_source
         node.member.fail(StorageCorruptError("damaged"))
         await cluster.until(lambda: node.metrics.repairs)
         await cluster.start("m3")
@@ -574,10 +574,10 @@ async def test_files_that_a_repair_replaces_do_not_count_as_lost(tmp_path):
     """A start may finish, and note its files, just after a repair has begun."""
     async with filled(tmp_path) as cluster:
         node = cluster.nodes["m1"]
-        node.store_failed("state", StorageCorruptError("damaged"))
-        node.disk.remember_files()
+        node.replica.store_failed("state", StorageCorruptError("damaged"))
+        node.replica.disk.remember_files()
         await cluster.until(lambda: node.metrics.repairs)
-        node.disk._check_directory()  # raises StorageError for a replaced file
+        node.replica.disk._check_directory()  # raises StorageError for a replaced file
 
 
 @pytest.mark.parametrize("storage", ["sqlite", "lmdb"])
@@ -585,7 +585,7 @@ async def test_files_that_a_repair_replaces_do_not_count_as_lost(tmp_path):
 async def test_members_whose_reads_have_all_failed_for_a_moment_continue(tmp_path, storage):
     async with filled(tmp_path, storage=storage) as cluster:
         for node in cluster.nodes.values():
-            node.store_failed("state", StorageCorruptError("database disk image is malformed"))
+            node.replica.store_failed("state", StorageCorruptError("database disk image is malformed"))
         await cluster.until(lambda: len(cluster.events.named("repair_finished")) == 3)
         assert cluster.events.named("damage_not_confirmed")
         assert [await value_at(cluster, name) for name in cluster.nodes] == [VALUE] * 3

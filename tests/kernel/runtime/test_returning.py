@@ -189,11 +189,11 @@ def test_joining_member_that_stops_before_its_first_snapshot_can_start_again(tmp
         async with open_cluster(1, tmp_path, storage="sqlite", log=log, **QUICK) as cluster:
             leader = cluster.leader
             await call(leader, CLUSTER + "MemberAdd", pb.MemberAddRequest(peerURLs=["local://m2:1"], isLearner=True))
-            leader.host.system.free_bytes = lambda _path: 0  # so that it sends no snapshot
+            leader.replica.host.system.free_bytes = lambda _path: 0  # so that it sends no snapshot
             cluster.add("m2")
             await cluster.until(lambda: sum(event == "snapshot_failed" for event, _ in log.lines) >= 2)
             await cluster.stop("m2")
-            del leader.host.system.free_bytes
+            del leader.replica.host.system.free_bytes
             assert await put(leader, b"k")
             assert (await cluster.start("m2")).member.store.get(b"k")
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from trimaran_parts.metrics.slowness import QUIET_S, Slowness
+from trimaran.runtime.base.slowness import QUIET_S, Slowness
 
 
 class Log:
@@ -27,7 +27,7 @@ def log() -> Log:
 
 @pytest.fixture
 def slowness(log: Log) -> Slowness:
-    return Slowness(log, heartbeat_s=0.1, election_s=1.0, may_log_keys=True)
+    return Slowness(log, heartbeat_s=0.1, election_s=1.0)
 
 
 def test_timely_operations_are_not_reported(log: Log, slowness: Slowness) -> None:

@@ -30,7 +30,7 @@ from trimaran.hooks.loader import Plugins
 from trimaran.hooks.storage import StorageError, StorageOptions, StoragePlugin
 from trimaran.runtime.base.worker import Worker
 from trimaran.runtime.failure import NodeError
-from trimaran.runtime.node import open_node
+from trimaran_server.lifecycle import open_node
 
 LOCK = "/v3lockpb.Lock/Lock"
 STOPPED = (int(errors.Stopped.code), errors.Stopped.text)

@@ -18,12 +18,12 @@ from trimaran.member.base.steps import Steps, run
 from trimaran.raft import ConfState, Entry, EntryKind, HardState, Message, MessageKind, SnapshotMeta
 from trimaran.runtime.base.worker import Worker
 from trimaran.runtime.cluster import transfer
-from trimaran.runtime.node import open_node
 from trimaran.runtime.storage.install import install, settle
 from trimaran.runtime.storage.spool import Spool
 from trimaran.runtime.storage.stores import Stores, open_stores
 from trimaran.state.dump import dump
 from trimaran.state.machine import Machine
+from trimaran_server.lifecycle import open_node
 from trimaran_testing.local import LocalNet
 
 META = SnapshotMeta(9, 3, ConfState(voters=(1, 2)))
@@ -143,9 +143,9 @@ async def peer_state(folder: Path) -> tuple[SnapshotMeta, bytes]:
     async with open_node(settings(folder / "peer", storage="memory", log_storage=""), log=QUIET) as node:
         for n in range(10):
             assert await put(node, b"k%d" % n, b"v")
-        node.flush_state()
+        node.replica.flush_state()
         meta = node.member.consensus.snapshot_meta()
-        snapshot = await node._stores.state_worker.run(node._stores.state.snapshot)
+        snapshot = await node.replica.stores.state_worker.run(node.replica.stores.state.snapshot)
         try:
             return meta, b"".join(dump(snapshot))
         finally:

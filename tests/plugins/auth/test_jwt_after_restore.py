@@ -9,10 +9,10 @@ from tests.plugins.auth.keys import for_pyjwt, key_files
 from tests.system.durability.nodes import QUIET, Waiting, settings
 from trimaran.api import errors
 from trimaran.api import messages as pb
-from trimaran.runtime.node import open_node
 from trimaran_client.client import Client
 from trimaran_client.embedded.backend import EmbeddedBackend
 from trimaran_jwt.claims import STAMP
+from trimaran_server.lifecycle import open_node
 from trimaran_tools import restore_snapshot
 
 

@@ -8,7 +8,6 @@ from tests.plugins.auth.issuer import issuer
 from tests.system.durability.nodes import QUIET, Waiting, settings
 from trimaran.api import errors
 from trimaran.api import messages as pb
-from trimaran.runtime.node import open_node
 from trimaran_can_i import PATH as CAN_I
 from trimaran_client.client import Client
 from trimaran_client.embedded.backend import EmbeddedBackend
@@ -17,6 +16,7 @@ from trimaran_jwt.oidc.keys import ProviderKeys
 from trimaran_jwt.oidc.options import OidcOptions
 from trimaran_jwt.oidc.provider import Provider
 from trimaran_jwt.oidc.tokens import OidcTokens
+from trimaran_server.lifecycle import open_node
 from trimaran_testing.auth import Clock
 from trimaran_testing.recording import KeptLog
 

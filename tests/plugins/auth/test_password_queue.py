@@ -6,8 +6,8 @@ from types import SimpleNamespace
 
 import trio
 
+from trimaran.runtime.access.passwords import PasswordChecks
 from trimaran.runtime.base.system import SYSTEM
-from trimaran_parts.users.passwords import PasswordChecks
 
 
 class ManualWorker(list):
@@ -53,7 +53,7 @@ def test_callers_that_have_left_take_no_turn():
 
 
 def test_closing_does_not_wait_for_a_hung_check(monkeypatch):
-    monkeypatch.setattr("trimaran_parts.users.passwords.CLOSE_S", 0)
+    monkeypatch.setattr("trimaran.runtime.access.passwords.CLOSE_S", 0)
     released, finished = threading.Event(), []
 
     async def main():

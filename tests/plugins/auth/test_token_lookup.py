@@ -6,7 +6,7 @@ from tests.kernel.member.guarded_cluster import LOCAL_REQUESTS, PUT, local_token
 from trimaran.api import errors
 from trimaran.api import messages as pb
 from trimaran.member.parts.peer_rpc_codec import PeerMethod, PeerRpc
-from trimaran_parts.users.token_lookup import BATCH_BYTES
+from trimaran_server.services.auth.token_lookup import BATCH_BYTES
 
 OK = (0, "")
 INVALID = (errors.InvalidAuthToken.code, errors.InvalidAuthToken.text)

@@ -4,7 +4,7 @@ import pytest
 
 import trimaran
 from tests.plugins.commands.composed import back_up, cli, free_ports
-from trimaran_parts.shared_log.cache_directory import CacheDirectory
+from trimaran_server.shared_log.cache_directory import CacheDirectory
 
 
 def browsed(root):

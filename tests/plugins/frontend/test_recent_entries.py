@@ -3,7 +3,7 @@
 import tracemalloc
 
 from trimaran.order import Entry, EntryKind
-from trimaran_parts.maintenance.recent_entries import BYTES_MAX, RecentEntries
+from trimaran_server.services.maintenance.recent_entries import BYTES_MAX, RecentEntries
 
 
 def test_large_entries_take_no_more_memory_than_the_limit():

@@ -17,8 +17,8 @@ from trimaran.hooks.order import AwayError
 from trimaran.runtime.base.config import NodeConfig
 from trimaran.runtime.failure import NodeError
 from trimaran_client import EmbeddedNode, open_node
-from trimaran_parts.shared_log import start
-from trimaran_parts.shared_log.core import ATTEND_S, SnapshotPace
+from trimaran_server.shared_log import start
+from trimaran_server.shared_log.core import ATTEND_S, SnapshotPace
 from trimaran_testing.recording import KeptLog
 
 Body = Callable[[EmbeddedNode, EmbeddedNode], Awaitable[None]]

@@ -8,7 +8,7 @@ from tests.system.cluster.harness import wait_for
 from trimaran.hooks.order import AwayError
 from trimaran.state import meta
 from trimaran.state.cluster_version import VERSION_KEY, decode_version
-from trimaran_parts.shared_log import core, downgrade
+from trimaran_server.shared_log import core, downgrade
 
 pytestmark = pytest.mark.long
 

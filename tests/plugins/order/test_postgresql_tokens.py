@@ -11,7 +11,7 @@ from trimaran.api import messages as pb
 from trimaran.api.errors import InvalidAuthToken
 from trimaran_can_i import PATH as CAN_I
 from trimaran_client import open_node
-from trimaran_parts.users import token_lookup
+from trimaran_server.services.auth import token_lookup
 
 RANGE = "/etcdserverpb.KV/Range"
 REQUESTS = {

@@ -4,7 +4,7 @@ from unittest.mock import Mock
 
 from tests.kernel.member.plain import PlainMember
 from trimaran.api import errors
-from trimaran_parts.shared_log.exchange import SharedExchange
+from trimaran_server.shared_log.exchange import SharedExchange
 
 
 def test_failed_proposal_fails_the_defragmentation():

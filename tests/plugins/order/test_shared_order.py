@@ -14,12 +14,12 @@ from tests.mocks import NoneMock
 from trimaran.hooks.order import AwayError, Position, SharedLogError, TrimmedError
 from trimaran.member.base.config import MemberConfig
 from trimaran.order import UNKNOWN, Role
-from trimaran_parts.shared_log.appender import GATHER_THRESHOLD, Appender
-from trimaran_parts.shared_log.batch import decode_batch, encode_batch
-from trimaran_parts.shared_log.calls import Calls
-from trimaran_parts.shared_log.core import SharedJobs, SharedOrder
-from trimaran_parts.shared_log.retry_timer import RetryTimer
-from trimaran_parts.shared_log.snapshot import LoadedSnapshot
+from trimaran_server.shared_log.appender import GATHER_THRESHOLD, Appender
+from trimaran_server.shared_log.batch import decode_batch, encode_batch
+from trimaran_server.shared_log.calls import Calls
+from trimaran_server.shared_log.core import SharedJobs, SharedOrder
+from trimaran_server.shared_log.retry_timer import RetryTimer
+from trimaran_server.shared_log.snapshot import LoadedSnapshot
 from trimaran_testing.sim.shared_log import MemoryLog
 
 START = Position(0, 0, 0)

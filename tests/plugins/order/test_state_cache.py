@@ -19,10 +19,10 @@ from trimaran.runtime.failure import NodeError
 from trimaran_client import open_node
 from trimaran_encrypted.cipher import new_key
 from trimaran_encrypted.key_file import KeyFile, write_key_file
-from trimaran_parts.shared_log import start
-from trimaran_parts.shared_log.batch import encode_batch
-from trimaran_parts.shared_log.cache_directory import FORMAT
-from trimaran_parts.shared_log.core import SnapshotPace
+from trimaran_server.shared_log import start
+from trimaran_server.shared_log.batch import encode_batch
+from trimaran_server.shared_log.cache_directory import FORMAT
+from trimaran_server.shared_log.core import SnapshotPace
 from trimaran_testing.recording import KeptLog
 
 VALUE = b"a value to recognize"

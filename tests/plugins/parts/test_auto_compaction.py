@@ -9,7 +9,7 @@ from tests.kernel.member.plain import PlainMember
 from trimaran.api.messages import PutRequest
 from trimaran.member.base.config import MemberConfig
 from trimaran_client import open_node
-from trimaran_parts.upkeep import auto_compaction, schedule
+from trimaran_server.upkeep import auto_compaction, schedule
 from trimaran_testing.recording import KeptLog
 
 

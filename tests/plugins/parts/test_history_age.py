@@ -6,7 +6,7 @@ import pytest
 
 from trimaran.mvcc.batch import WriteBatch
 from trimaran.state.times import RevisionTimes
-from trimaran_parts.upkeep.history_age import Sample, revision_older_than, with_start
+from trimaran_server.upkeep.history_age import Sample, revision_older_than, with_start
 
 AGE_S = 1000
 

@@ -11,11 +11,12 @@ import trio
 import trimaran
 from tests.servers import free_port
 from trimaran import errors
-from trimaran.runtime import node as runtime
 from trimaran.runtime.base.waiting import wait_for
 from trimaran_host.embedded.opening import client_of, make_config
-from trimaran_parts.upkeep import history_policy, history_stage
-from trimaran_parts.upkeep.space_usage import droppable_bytes
+from trimaran_server import node as server
+from trimaran_server.lifecycle import open_node as open_server
+from trimaran_server.upkeep import history_policy, history_stage
+from trimaran_server.upkeep.space_usage import droppable_bytes
 from trimaran_settings.protections import RETENTION
 from trimaran_settings.record import forget
 
@@ -35,7 +36,7 @@ def scaled(monkeypatch):
     for name, value in {"VERSIONS_WARNED": 200, "VERSIONS_KEPT": 200, "VERSIONS_MAX": 1_000}.items():
         monkeypatch.setattr(history_policy, name, value)
     for name in ("_COMPACT_AT_OPEN_S", "_COMPACT_AT_CLOSE_S"):  # so that a slow machine gets the same results
-        monkeypatch.setattr(runtime, name, 100)
+        monkeypatch.setattr(server, name, 100)
 
 
 @pytest.fixture
@@ -155,7 +156,7 @@ async def test_directory_without_its_own_stage_drops_history_only_for_a_write(op
 @pytest.mark.parametrize("retention", [None, "24h", "1h", "0"])
 async def test_server_drops_history_only_for_a_write_that_does_not_fit(tmp_path, retention):
     settings = {"auto_compaction_retention": retention}
-    async with runtime.open_node(make_config({"data_dir": tmp_path, "quota_backend_bytes": QUOTA, **settings})) as node:
+    async with open_server(make_config({"data_dir": tmp_path, "quota_backend_bytes": QUOTA, **settings})) as node:
         with client_of(node) as client:
             await write_versions(client, 1_200)
             assert (await idle(client)).store.compact_revision < 0
@@ -169,11 +170,11 @@ async def test_server_without_the_setting_stays_full_and_its_directory_loses_not
     opened, tmp_path
 ):
     config = make_config({"data_dir": tmp_path, "quota_backend_bytes": QUOTA, "auto_compact_when_full": False})
-    async with runtime.open_node(config) as node:
+    async with open_server(config) as node:
         with client_of(node) as client:
             await write_versions(client, 1_200)
             assert str(await fill(client)) == errors.NoSpace.text
-    async with runtime.open_node(replace(config, quota_backend_bytes=2 * QUOTA)) as node:
+    async with open_server(replace(config, quota_backend_bytes=2 * QUOTA)) as node:
         with client_of(node) as client, pytest.raises(errors.NoSpace):
             await client.put("k", VALUE)
     async with opened(quota_backend_bytes=QUOTA * 11 // 10) as client:

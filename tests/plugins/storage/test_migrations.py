@@ -23,7 +23,7 @@ from tests.system.durability.nodes import LEASE, QUIET, call, everything, filled
 from tests.system.durability.workload import Client, hash_kv
 from trimaran.api import messages as pb
 from trimaran.hooks.storage import StorageError
-from trimaran.runtime.node import open_node
+from trimaran_server.lifecycle import open_node
 from trimaran_sqlite import SqliteState
 from trimaran_sqlite.database import Schema
 from trimaran_sqlite.schema import STATE

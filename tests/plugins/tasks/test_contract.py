@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from trimaran.hooks.tasks import RunsOn, TaskPlugin, gauge
-from trimaran_parts.tasks import runner
+from trimaran_server.plugins.tasks import runner
 from trimaran_testing import TaskContract, TaskExample
 
 pytestmark = pytest.mark.long

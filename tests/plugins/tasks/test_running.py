@@ -12,7 +12,7 @@ import trio
 from tests.plugins.tasks.running import Lender, Log, metric, under_trio, until
 from trimaran import PluginError, errors, open_node
 from trimaran.hooks.tasks import RunsOn, TaskFunction, TaskPlugin, gauge
-from trimaran_parts.tasks import runner
+from trimaran_server.plugins.tasks import runner
 
 in_memory = partial(open_node, storage="memory")
 
@@ -254,5 +254,5 @@ async def test_broken_metrics_of_one_task_are_logged_once_and_spare_the_others()
 def test_member_without_tasks_does_not_load_their_host():
     code = "import sys, trimaran; trimaran.open_node_blocking(storage='memory').close(); print(*sys.modules)"
     modules = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stdout.split()
-    assert "trimaran.runtime.node" in modules
-    assert "trimaran_parts.tasks" not in modules
+    assert "trimaran_server.node" in modules
+    assert "trimaran_server.plugins.tasks" not in modules

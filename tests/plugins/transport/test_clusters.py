@@ -18,8 +18,8 @@ from tests.system.durability.nodes import call, put
 from trimaran.api.messages import MemberUpdateRequest, PutRequest, RangeRequest, RequestOp, TxnRequest
 from trimaran.hooks.transport import PeerTlsFiles
 from trimaran.runtime.base.config import NodeConfig
-from trimaran.runtime.node import Node
 from trimaran_nacl.keys import make_key, url_of
+from trimaran_server.node import Node
 from trimaran_testing.cluster import LocalCluster
 from trimaran_testing.local import LocalNet
 from trimaran_testing.recording import KeptLog

@@ -23,7 +23,7 @@ def test_version_and_members_are_served_on_a_peer_port(tmp_path: Path) -> None:
     async def main() -> None:
         peer = "http://127.0.0.1:0"
         async with open_node(data_dir=tmp_path / "data", storage="memory", listen_peer_urls=[peer], name="one") as node:
-            [url] = node.node.peers.urls
+            [url] = node.node.replica.peers.urls
 
             async def asked(method: str, path: str) -> tuple[int, bytes]:
                 return await trio.to_thread.run_sync(ask, url, method, path)

@@ -8,8 +8,8 @@ import trio
 from tests.system.cluster.harness import TOKEN, cluster_of, events, wait_for
 from tests.system.cluster.history import eventually
 from tests.system.durability.nodes import QUIET, filled, save_snapshot, settings
-from trimaran.runtime.node import open_node
 from trimaran.state.membership import cluster_id
+from trimaran_server.lifecycle import open_node
 from trimaran_tools.restore import run_restore
 from trimaran_tools.state_digest import StateDigest
 

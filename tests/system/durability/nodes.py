@@ -19,8 +19,9 @@ from trimaran.api.messages import (
     SnapshotRequest,
 )
 from trimaran.runtime.base.config import NodeConfig
-from trimaran.runtime.node import Node, open_node
 from trimaran.state.dump import dump
+from trimaran_server.lifecycle import open_node
+from trimaran_server.node import Node
 
 QUIET = structlog.wrap_logger(structlog.ReturnLogger())
 PUT = "/etcdserverpb.KV/Put"
@@ -110,8 +111,8 @@ async def save_snapshot(node: Node, path: Path) -> None:
 
 async def save_dump(node: Node, path: Path) -> None:
     """Save a snapshot in trimaran's older format: the state as it is stored, and its SHA-256 at the end."""
-    node.flush_state()
-    snapshot = await node._stores.state_worker.run(node._stores.state.snapshot)
+    node.replica.flush_state()
+    snapshot = await node.replica.stores.state_worker.run(node.replica.stores.state.snapshot)
     try:
         content = b"".join(dump(snapshot))
     finally:

@@ -22,7 +22,6 @@ from trimaran.hooks.loader import Plugins
 from trimaran.hooks.storage import StorageError, StorageOptions, StoragePlugin
 from trimaran.raft import Entry, EntryKind
 from trimaran.runtime.failure import NodeError
-from trimaran.runtime.node import open_node
 from trimaran.state.entry import Kind, encode_entry
 from trimaran_segments.format import (
     Append,
@@ -34,6 +33,7 @@ from trimaran_segments.format import (
     records,
 )
 from trimaran_segments.log import SegmentLog
+from trimaran_server.lifecycle import open_node
 
 pytestmark = pytest.mark.long
 

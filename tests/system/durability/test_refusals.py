@@ -19,9 +19,9 @@ from tests.system.durability.damage import flip, segment
 from tests.system.durability.nodes import QUIET, digests, filled, read_back, save_snapshot, settings
 from trimaran import crc32c
 from trimaran.disk.datadir import open_data_dir
-from trimaran.runtime.node import open_node
 from trimaran_cli import main
 from trimaran_segments.format import HEADER_BYTES
+from trimaran_server.lifecycle import open_node
 from trimaran_tools.restore import run_restore
 
 #: A refusal takes about a tenth of a second.

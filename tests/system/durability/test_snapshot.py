@@ -39,11 +39,12 @@ from trimaran.api.messages import (
 )
 from trimaran.disk.datadir import open_data_dir
 from trimaran.hooks.storage import StorageForeignError
-from trimaran.runtime.node import Node, open_node
 from trimaran.state.dump import read_dump
 from trimaran.state.membership import cluster_id, member_id
 from trimaran_cli import main
 from trimaran_client.values import WatchCompacted
+from trimaran_server.lifecycle import open_node
+from trimaran_server.node import Node
 from trimaran_tools import restore as restore_module
 
 pytestmark = pytest.mark.long

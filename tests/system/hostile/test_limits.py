@@ -32,9 +32,8 @@ from trimaran.member.base.quota import FairQuota, Semaphore
 from trimaran.member.base.steps import run
 from trimaran.member.base.timers import CANCELLED_KEPT_MAX, Timers
 from trimaran.member.parts import applier, peer_rpcs, proposals, reads
-from trimaran.member.pipeline import streams
-from trimaran.member.services import lease, watch
 from trimaran.mvcc.store import SLICE_KEYS
+from trimaran.runtime.access import passwords
 from trimaran.runtime.links import peer, peers
 from trimaran.runtime.storage.wrappers import NO_WRAPPERS
 from trimaran_etcd import frontend, http1
@@ -57,9 +56,11 @@ from trimaran_etcd.options import EtcdOptions
 from trimaran_h2 import frames as f
 from trimaran_h2.frames import ErrorCode, frame
 from trimaran_h2.headers import REMEMBERED_BYTES_MAX, REMEMBERED_MAX
-from trimaran_parts import maintenance, users
-from trimaran_parts.maintenance import snapshots
-from trimaran_parts.users import attempts, passwords, token_lookup
+from trimaran_server.pipeline import streams
+from trimaran_server.services import auth as users
+from trimaran_server.services import lease, maintenance, watch
+from trimaran_server.services.auth import attempts, token_lookup
+from trimaran_server.services.maintenance import snapshots
 from trimaran_support import sockets
 
 LIMITS, COMMON, OPTIONS = Limits(), SharedLimits(), EtcdOptions()

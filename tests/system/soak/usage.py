@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from tests.system.cluster.harness import ClusterFailedError, wait_for
-from trimaran_parts.maintenance import recent_entries
+from trimaran_server.services.maintenance import recent_entries
 
 MIB = 1024 * 1024
 

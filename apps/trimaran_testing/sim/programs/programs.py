@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 import trio
 
 from trimaran.runtime.base.system import SYSTEM
-from trimaran.runtime.node import Node
 from trimaran_host.embedded.opening import client_of
+from trimaran_server.node import Node
 from trimaran_testing.sim.loop import SECOND_US
 from trimaran_testing.sim.plan_types import LAST_QUIET_US, PlannedClient
 from trimaran_testing.sim.programs.environment import Environment, simulated_environment

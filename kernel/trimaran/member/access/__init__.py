@@ -1,7 +1,7 @@
 """Who the caller is, and what it may do. Start with `authorize` in authorization.py.
 
 auth_port.py      what this needs from auth plugins
-port.py           threads for policy plugins, and the observers' queues
+port.py           threads for policy plugins
 results.py        validates what policy plugins return
 callers.py        identifies the caller, and announces changes of permissions
 authorizers.py    the chain of authorizer plugins

@@ -12,6 +12,17 @@ from trimaran.api.call import Call
 from trimaran.api.errors import ApiError, StatusCode, StatusError
 
 
+class NotChecked(ApiError):
+    """A password was compared with nothing, so its attempt is not a failure. The client gets `error`."""
+
+    def __init__(self, error: ApiError) -> None:
+        super().__init__(error.text)
+        self.error = error
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return type(self), (self.error,)
+
+
 class AuthPort(Protocol):
     """Attributes:
     tokens_survive: a token stays valid after changes of users, roles or permissions.

@@ -59,6 +59,7 @@ class CallerResolver:
         #: The last token of each connection.
         self._verified: dict[str, _Verified] = {}
         self._verified_until = 0.0
+        member.on_auth_changed = self.auth_changed
 
     def who(self, call: Call) -> Who:
         """The user of a call. Raises InvalidAuthToken; AuthOldRevision for a token older than the last auth change."""

@@ -10,7 +10,7 @@ In service. The monitor of progress (duties/progress.py) reports one of these fo
     LAGGING      the others have committed entries that its disk has not written. This takes precedence over BLOCKED
     STALLED      it has been LAGGING for two election timeouts, and sends clients to other members, except for renewals
 
-Out of service. A failure leads here from any of those, and a repair (trimaran_parts/upkeep/recovery.py) leads back:
+Out of service. A failure leads here from any of those, and a repair (trimaran/runtime/cluster/recovery.py) leads back:
 
     FAILED       its state must not be used. In the next turn, the node either begins a repair or ends
     REPAIRING    its state is being replaced, in as many attempts as needed. A leader first hands over; then it does not vote

@@ -1,4 +1,4 @@
-"""Background work that every member needs. The rest is outside the kernel, in trimaran_parts.upkeep.
+"""Background work that every member needs. The rest is outside the kernel, in trimaran_server.upkeep.
 
 publication.py     publishes the member's name and client URLs
 incarnation.py     records its data directory in the membership

@@ -7,7 +7,7 @@ fast enough for an election. A fixed limit on a write would cause elections when
 BLOCKED: the member has a leader, but none of its waiting proposals is applied, as when a database waits for its standby.
 Reads may still succeed then. The monitor proposes entries without effect, which distinguish a lost proposal from an outage,
 and show when the outage is over, even if a load balancer has sent all clients elsewhere. A member without writes proposes
-nothing; a shared log is then probed by its order (trimaran_parts.shared_log).
+nothing; a shared log is then probed by its order (trimaran_server.shared_log).
 
 Time is counted in ticks, so a pause of the process does not count.
 Source: CockroachDB's detection of disk stalls (the idea).

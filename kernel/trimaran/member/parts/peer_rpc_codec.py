@@ -27,13 +27,13 @@ class PeerMethod(IntEnum):
     LEASE_TIME_TO_LIVE = 2  # LeaseTimeToLiveRequest -> LeaseTimeToLiveResponse without its header
     MEMBER_CHANGE = 3  # an encoded MemberChange -> index up to which the leader has applied, inclusive
     HASH_KV = 4  # revision, signed 64 bits -> HashKVResponse without its header
-    TOKEN_GIVEN = 5  # a token and its user (trimaran_parts.users) -> nothing
+    TOKEN_GIVEN = 5  # a token and its user (trimaran_server.services.auth) -> nothing
     STATUS = 6  # nothing -> StatusResponse
     VERSION = 7  # nothing -> the version of the member's build, as text
     POLICY = 8  # the caller's id and its policy plugins, as text -> the policy plugins of the member
-    JOIN = 9  # a newcomer's request -> the response to it (trimaran_parts.autojoin)
+    JOIN = 9  # a newcomer's request -> the response to it (trimaran_server.autojoin)
     POLICY_RULES = 10  # like POLICY, with the digests of the plugins' rules
-    KEYS = 11  # the caller's id, 64 bits, and its KeyReport (trimaran_parts.maintenance) -> the member's KeyReport
+    KEYS = 11  # the caller's id, 64 bits, and its KeyReport (trimaran_server.services.maintenance) -> the member's KeyReport
     REENCRYPT = 12  # like KEYS, after starting a re-encryption
     SERVICE = 13  # the name of a services plugin's handler, a NUL, and its request -> its response
     FINGERPRINT = 14  # the index of a COMPARE entry -> the member's Fingerprint there; nothing while it computes that
@@ -42,7 +42,7 @@ class PeerMethod(IntEnum):
     WAITING_RENEWALS = 17  # nothing -> the ids of the leases whose renewals wait at the member
     REACH = 18  # nothing -> the ids of the members that respond to the member, in hex, separated by spaces
     CONDITION = 19  # the caller's id, 64 bits, and the name of its condition -> nothing
-    TOKEN_LOOKUP = 20  # tokens -> the user and auth revision of those that are known (trimaran_parts.users)
+    TOKEN_LOOKUP = 20  # tokens -> the user and auth revision of those that are known (trimaran_server.services.auth)
     HISTORY = 21  # nothing -> whether the member drops history to make space: yes or no. Only 0.8 asks
 
 

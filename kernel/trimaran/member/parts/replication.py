@@ -1,7 +1,7 @@
 """The member's side of the two ways to replicate entries, behind one interface.
 
 With a consensus, each member stores the log (`LocalLog`). With a shared log, the entries are stored elsewhere, and the
-members are whichever processes are running (trimaran_parts.shared_log.replication).
+members are whichever processes are running (trimaran_server.shared_log.replication).
 """
 
 from __future__ import annotations

@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Protocol
-
 import trio
 
 from trimaran.hooks.log import Logger
@@ -12,31 +9,17 @@ from trimaran.member.base.log_clock import LogClock
 from trimaran.order import Role
 from trimaran.runtime.base.config import NodeConfig
 from trimaran.runtime.base.signal import Signal
+from trimaran.runtime.base.slowness import Slowness
 from trimaran.runtime.base.system import SYSTEM
-
-
-class Slowness(Protocol):
-    """Warns about a slow disk, network or processor."""
-
-    def written(self, seconds: float, entries: int, now: float) -> None: ...
-    def beat(self, peer: int, now: float) -> None: ...
-    def answered(self, peer: int, now: float) -> None: ...
-    def ticked(self, late_s: float, now: float, longest: object, longest_s: float) -> bool: ...
-    def forget(self, peer: int) -> None: ...
-    def forget_all(self) -> None: ...
-
-
-#: Takes the heartbeat interval and the election timeout.
-MakeSlowness = Callable[[Logger, float, float, bool], Slowness]
 
 
 class TrioHost:
     """Implements member.base.host.MemberHost. Create it on the node's trio thread."""
 
-    def __init__(self, config: NodeConfig, log: Logger, make_slowness: MakeSlowness) -> None:
+    def __init__(self, config: NodeConfig, log: Logger) -> None:
         self.log = log
         self.signal = Signal()
-        self.slowness = make_slowness(log, config.heartbeat_interval_s, config.election_timeout_s, config.may_log_keys)
+        self.slowness = Slowness(log, config.heartbeat_interval_s, config.election_timeout_s)
         self._role_change = trio.Event()
         # Each is called several times per turn, so they are not wrapped in methods.
         self.wake = self.signal.set

@@ -1,82 +1,32 @@
 """The runtime's side of the two ways to replicate entries, behind one interface.
 
 An engine starts a member and connects it to the others. The one for a consensus is in start.py. The one for a shared log
-is outside the kernel, in trimaran_parts.shared_log. member/parts/replication.py has the member's side.
+is outside the kernel, in trimaran_server.shared_log. member/parts/replication.py has the member's side.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
-from dataclasses import dataclass
-from functools import cached_property
 from typing import Protocol
 
 import trio
 
 from trimaran.hooks.loader import Plugins
 from trimaran.hooks.log import Logger
-from trimaran.hooks.order import OrderPlugin
-from trimaran.hooks.storage import LogContents
-from trimaran.member.base.core import MemberRandomness
 from trimaran.member.member import Member
 from trimaran.order import SnapshotMeta
 from trimaran.runtime.base.config import NodeConfig
-from trimaran.runtime.base.host import TrioHost
-from trimaran.runtime.cluster.exchange import ExchangeOwner, SendState
-from trimaran.runtime.links.peers import Peers
-from trimaran.runtime.storage.identity import Identity
+from trimaran.runtime.cluster.exchange import ExchangeOwner
+from trimaran.runtime.cluster.recovery import Recovery
+from trimaran.runtime.cluster.resources import Resources
 from trimaran.runtime.storage.persistence import SnapshotContent
-from trimaran.runtime.storage.stores import Stores, StoreWork
+from trimaran.runtime.storage.stores import StoreWork
 from trimaran.state.membership import Membership
 
 
-class Repairs(Protocol):
-    """Replaces a member's damaged state by another member's. Methods raise StartupError."""
-
-    async def is_intact(self, own: Identity, contents: LogContents) -> bool:
-        """Open the state again, and verify all of it."""
-        ...
-
-    async def at_start(self, own: Identity, contents: LogContents, reason: str) -> None: ...
-    async def while_running(self, own: Identity, contents: LogContents, applied: int, reason: str) -> None: ...
-    async def admit(self, reason: str) -> None:
-        """Wait until a member over a shared log may reload its state."""
-        ...
-
-
-@dataclass(frozen=True)
-class Resources:
-    """The resources that are opened before a member starts."""
-
-    config: NodeConfig
-    order: OrderPlugin
-    stores: Stores
-    peers: Peers
-    host: TrioHost
-    random: MemberRandomness
-    plugins: Plugins
-    make_repairs: Callable[[Resources], Repairs]
-    send_state: SendState
-
-    @cached_property
-    def repairs(self) -> Repairs:
-        return self.make_repairs(self)
-
-
-class Recovery(Protocol):
-    """Takes a running member out of service when its state is damaged, and brings it back after the repair."""
-
-    is_enabled: bool
-
-    def is_damage(self, error: Exception) -> bool: ...
-    def begin(self, damage: Exception) -> None: ...
-    async def drain(self) -> None: ...
-    def resume(self) -> None: ...
-
-
 class EngineOwner(ExchangeOwner, Protocol):
-    """The node, as an engine sees it."""
+    """The replica, as an engine sees it."""
 
     recovery: Recovery
 
@@ -111,7 +61,7 @@ class PeerExchange(Protocol):
 
 
 class Engine(Protocol):
-    """One for each node. The node calls `configure`, `start` and `connect` once each, in this order."""
+    """One for each replica, which calls `configure`, `start` and `connect` once each, in this order."""
 
     #: Whether the member stores its own copy of the data, which can become corrupt.
     stores_data: bool

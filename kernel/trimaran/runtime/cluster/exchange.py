@@ -22,6 +22,7 @@ from trimaran.runtime.base.host import TrioHost
 from trimaran.runtime.base.worker import Worker
 from trimaran.runtime.cluster.join import encode_roster
 from trimaran.runtime.cluster.offers import Received
+from trimaran.runtime.cluster.repair_link import send_state
 from trimaran.runtime.cluster.rosters import Rosters
 from trimaran.runtime.cluster.snapshots import Snapshots
 from trimaran.runtime.links.greeting import Greeting, GreetingResult, check_greeting
@@ -31,11 +32,9 @@ from trimaran.runtime.storage.stores import StoreWork
 from trimaran.state.membership import MemberInfo, Membership
 from trimaran.state.version import Version
 
-SendState = Callable[[Link, Member, StoreWork, Worker, Callable[[], bool]], Awaitable[None]]
-
 
 class ExchangeOwner(Protocol):
-    """The node, as this module sees it."""
+    """The replica, as this module sees it."""
 
     member: Member
     log: Logger
@@ -63,7 +62,6 @@ class Exchange:
         peers: Peers,
         store_work: StoreWork,
         worker: Worker,
-        send_state: SendState,
     ) -> None:
         self._owner = owner
         self._member = owner.member
@@ -72,7 +70,6 @@ class Exchange:
         self._store_work = store_work
         self._worker = worker
         self._slowness = owner.host.slowness
-        self._send_state = send_state
         self._snapshots = Snapshots(owner, consensus, peers, store_work, worker)
         self._is_halted = False
         #: By receiver: the transfer of this member's state for a repair.
@@ -214,4 +211,4 @@ class Exchange:
         if receiver in self._repairs:
             self._repairs[receiver].cancel()
         with trio.CancelScope() as self._repairs[receiver]:
-            await self._send_state(link, self._member, self._store_work, self._worker, lambda: self._owner.installing)
+            await send_state(link, self._member, self._store_work, self._worker, lambda: self._owner.installing)

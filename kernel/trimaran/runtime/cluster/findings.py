@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from trimaran.hooks.storage import LogContents, StorageCorruptError, StorageForeignError, StorageUnrecognizedError
+from trimaran.runtime.cluster.damage import mismatch, peer_urls
 from trimaran.runtime.cluster.decision import Facts, File, Incarnation, Listing, Log, Mark, Refusal, State
-from trimaran.runtime.cluster.engine import Resources
 from trimaran.runtime.cluster.refusals import KEEP_ADVICE, REFUSALS
-from trimaran.runtime.cluster.repair import mismatch, peer_urls
+from trimaran.runtime.cluster.resources import Resources
 from trimaran.runtime.storage import identity, repair_files
 from trimaran.runtime.storage.install import is_half_installed
 from trimaran.runtime.storage.stores import leftover_data

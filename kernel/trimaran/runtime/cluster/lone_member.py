@@ -22,8 +22,8 @@ from trimaran.hooks.transport import LinkError, canonical
 from trimaran.order import EntryKind
 from trimaran.runtime.base.config import AUTO, ConfigError, NodeConfig
 from trimaran.runtime.cluster.decision import File
-from trimaran.runtime.cluster.engine import Resources
 from trimaran.runtime.cluster.join import ask_members
+from trimaran.runtime.cluster.resources import Resources
 from trimaran.runtime.links.greeting import Greeting, OutdatedError, Purpose, RemovedError
 from trimaran.state.machine import Machine
 from trimaran.state.membership import MemberInfo, cluster_id

@@ -28,8 +28,8 @@ from trimaran.hooks.storage import LogContents, LogStore, StorageError
 from trimaran.hooks.transport import LinkError, canonical
 from trimaran.order import ConfChange, ConfChangeKind, Entry, EntryKind
 from trimaran.runtime.base.config import DEFAULT_PEER_URL, ConfigError, NodeConfig
-from trimaran.runtime.cluster.engine import Resources
 from trimaran.runtime.cluster.join import Roster, ask_each_member
+from trimaran.runtime.cluster.resources import Resources
 from trimaran.runtime.links.greeting import Greeting, OutdatedError, Purpose, RemovedError
 from trimaran.state.auth import MEMBER
 from trimaran.state.cluster_version import Step, decode_step, encode_version

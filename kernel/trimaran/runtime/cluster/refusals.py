@@ -6,8 +6,8 @@ from typing import Final
 
 from trimaran.hooks.storage import StorageCorruptError, StorageForeignError
 from trimaran.runtime.base.config import ConfigError
+from trimaran.runtime.cluster.damage import NO_REPAIR_ADVICE, RESTORE_ADVICE
 from trimaran.runtime.cluster.decision import Refusal
-from trimaran.runtime.cluster.repair import NO_REPAIR_ADVICE, RESTORE_ADVICE
 from trimaran.runtime.storage.identity import REPLACE_ADVICE, REPLACED
 from trimaran.runtime.storage.repair_files import INTERRUPTED
 from trimaran.runtime.storage.stores import LOG_ADVICE

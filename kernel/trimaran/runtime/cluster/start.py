@@ -20,15 +20,17 @@ from trimaran.member.member import Member
 from trimaran.member.parts.replication import Replication
 from trimaran.order import Consensus, Order
 from trimaran.runtime.base.config import NEW, ConfigError, NodeConfig
+from trimaran.runtime.cluster.damage import end_repair, load_log, mismatch, read_log
 from trimaran.runtime.cluster.decision import File, Listing, Mark, Refusal, Step, decide
-from trimaran.runtime.cluster.engine import EngineOwner, Resources
+from trimaran.runtime.cluster.engine import EngineOwner
 from trimaran.runtime.cluster.exchange import Exchange
 from trimaran.runtime.cluster.findings import Findings
 from trimaran.runtime.cluster.initial_cluster import checked_initial_cluster
 from trimaran.runtime.cluster.join import Place, ask_each_member, find_place, missing_data
 from trimaran.runtime.cluster.lone_member import check_listed_members
 from trimaran.runtime.cluster.new_cluster import force
-from trimaran.runtime.cluster.repair import end_repair, load_log, mismatch, read_log
+from trimaran.runtime.cluster.repair_policy import Repairs
+from trimaran.runtime.cluster.resources import Resources
 from trimaran.runtime.links.peers import Peers
 from trimaran.runtime.storage.identity import Identity, new_incarnation, write_identity
 from trimaran.runtime.storage.install import settle
@@ -57,6 +59,7 @@ class ConsensusEngine:
 
     @asynccontextmanager
     async def start(self, resources: Resources, nursery: trio.Nursery) -> AsyncIterator[Member]:
+        self.repairs = Repairs(resources)
         nursery.start_soon(resources.peers.run)
         yield await self._start_member(resources)
 
@@ -81,12 +84,10 @@ class ConsensusEngine:
             if isinstance(step, Refusal):
                 raise found.error(step)
             if step is Step.RECHECK:
-                found.mark = (
-                    Mark.NONE if await resources.repairs.is_intact(found.own, found.contents) else Mark.CONFIRMED
-                )
+                found.mark = Mark.NONE if await self.repairs.is_intact(found.own, found.contents) else Mark.CONFIRMED
             elif step is Step.REPAIR:
                 repair_began, reason, found.machine = trio.current_time(), found.reason, None
-                await resources.repairs.at_start(found.own, found.contents, reason)
+                await self.repairs.at_start(found.own, found.contents, reason)
                 found.mark = Mark.FINISHED
         if found.mark is Mark.FINISHED:
             member.metrics.repairs += 1
@@ -142,7 +143,7 @@ class ConsensusEngine:
         await stores.drain()
         contents = await read_log(stores, stores.reopen_log)
         own, applied = Identity(member.id, member.cluster_id), member.machine.applied_index
-        await resources.repairs.while_running(own, contents, applied, reason)
+        await self.repairs.while_running(own, contents, applied, reason)
         machine = await load_machine(stores, node.log)
         contents = await stores.log_worker.run(lambda: settle(stores, contents, machine))
         check_contents(contents, machine)
@@ -161,7 +162,7 @@ class ConsensusEngine:
 
     def connect(self, node: EngineOwner, resources: Resources, store_work: StoreWork) -> Exchange:
         worker = resources.stores.snapshot_worker
-        self._exchange = Exchange(node, self._consensus, resources.peers, store_work, worker, resources.send_state)
+        self._exchange = Exchange(node, self._consensus, resources.peers, store_work, worker)
         return self._exchange
 
 

@@ -39,7 +39,7 @@ class Purpose(IntEnum):
     MESSAGES = 1  # Raft messages and peer RPCs, from the dialing side to the other
     SNAPSHOT = 2  # one snapshot, in the same direction
     MEMBERS = 3  # the other side sends the list of members: for a member that is about to join
-    JOIN = 4  # one request of a member without data, and the response (trimaran_parts.autojoin)
+    JOIN = 4  # one request of a member without data, and the response (trimaran_server.autojoin)
     REPAIR = 5  # the other side sends its state: for a member whose own is damaged (repair_link.py)
 
 

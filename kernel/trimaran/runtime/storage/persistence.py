@@ -51,7 +51,7 @@ class SnapshotContent(Protocol):
 
 
 class PersistenceOwner(Protocol):
-    """The node around the member, as this module sees it."""
+    """The replica around the member, as this module sees it."""
 
     def now(self) -> float: ...
 

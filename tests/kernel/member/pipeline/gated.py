@@ -5,12 +5,11 @@ from __future__ import annotations
 from functools import partial
 
 import trimaran_rbac
-from tests.kernel.member.plain import serve
+from tests.kernel.member.plain import PolicyPlugins, serve
 from trimaran.hooks.policy import Authorizer
 from trimaran.member.access.authorizers import Link
-from trimaran.member.pipeline.admission import Check
-from trimaran.member.pipeline.pipeline import PolicyPlugins
-from trimaran.runtime.hosting.store_view import MemberStoreView
+from trimaran.runtime.access.store_view import MemberStoreView
+from trimaran_server.pipeline.admission import Check
 
 
 class ManualPort:

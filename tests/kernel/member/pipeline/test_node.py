@@ -26,8 +26,8 @@ from trimaran.hooks.policy import (
     allow,
     gauge,
 )
-from trimaran.runtime.hosting import policy
-from trimaran_parts import observers
+from trimaran.runtime.access import policy
+from trimaran_server.pipeline import observers
 from trimaran_testing.cluster import open_cluster
 
 WAIT_S = 30

@@ -10,7 +10,7 @@ from trimaran import errors
 from trimaran.api import messages as pb
 from trimaran.api.expiring_put import EXPIRING_PUT, parse_expiring_put
 from trimaran.hooks.policy import AdmissionCheck, allow, deny
-from trimaran.member.pipeline.report import first_range
+from trimaran_server.pipeline.report import first_range
 
 GRANT, PUT, TXN = "/etcdserverpb.Lease/LeaseGrant", "/etcdserverpb.KV/Put", "/etcdserverpb.KV/Txn"
 opened = partial(trimaran.open_node_blocking, storage="memory")

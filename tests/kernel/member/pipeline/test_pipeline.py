@@ -47,9 +47,9 @@ from trimaran.hooks.policy import (
 )
 from trimaran.member.access.agreement import COMPARE_S, Agreement
 from trimaran.member.parts.peer_rpc_codec import PeerMethod
-from trimaran.member.pipeline.admission import Check
 from trimaran.state.auth import MEMBER
 from trimaran.state.entry import decode_entry
+from trimaran_server.pipeline.admission import Check
 
 
 @pytest.fixture

@@ -20,7 +20,7 @@ from trimaran.hooks.policy import (
     allow,
 )
 from trimaran.member.base.config import MemberConfig
-from trimaran.member.pipeline.watch_guard import RECHECK_S
+from trimaran_server.pipeline.watch_guard import RECHECK_S
 
 
 @pytest.fixture

@@ -13,9 +13,9 @@ from tests.plugins.transport.certificates import write_authority, write_pair, wr
 from tests.plugins.transport.links import run
 from tests.system.durability.nodes import QUIET, call, put
 from trimaran.api import messages as pb
-from trimaran.runtime.node import open_node
 from trimaran_etcd import frontend
 from trimaran_h2.frames import PREFACE
+from trimaran_server.lifecycle import open_node
 from trimaran_settings.keywords import resolve
 
 WATCH = b'{"create_request": {"key": "aw=="}}'

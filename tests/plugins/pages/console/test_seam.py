@@ -20,7 +20,8 @@ from trimaran.api.call import Method
 from trimaran.hooks.loader import PluginError
 from trimaran.hooks.pages import Page, PagesOptions, PagesPlugin
 from trimaran.runtime.base.config import NodeConfig
-from trimaran.runtime.node import Node, open_node
+from trimaran_server.lifecycle import open_node
+from trimaran_server.node import Node
 from trimaran_testing.cluster import QuietLog
 
 PUT = "/etcdserverpb.KV/Put"

@@ -11,7 +11,7 @@ import trio
 from tests.system.durability.nodes import call, put
 from trimaran.api.messages import LeaseGrantRequest, MemberAddRequest
 from trimaran.metrics.histogram import Histogram
-from trimaran.runtime.node import Node
+from trimaran_server.node import Node
 from trimaran_testing.cluster import open_cluster
 
 QUICK: dict[str, Any] = {"heartbeat_interval_s": 0.05, "election_timeout_s": 0.5, "strict_reconfig_check": False}

@@ -20,11 +20,12 @@ from trimaran.api.call import Method
 from trimaran.hooks.frontend import FrontendError
 from trimaran.metrics.family import Family, gauge
 from trimaran.runtime.base.config import NodeConfig
-from trimaran.runtime.node import Node, open_node
 from trimaran_etcd.metrics.calls import CODES, VERSIONS_MAX, CallMetrics
 from trimaran_etcd.metrics.exposition import Exposition
 from trimaran_etcd.options import EtcdOptions
 from trimaran_h2.frames import ErrorCode, reset_frame
+from trimaran_server.lifecycle import open_node
+from trimaran_server.node import Node
 from trimaran_testing.cluster import QuietLog
 
 

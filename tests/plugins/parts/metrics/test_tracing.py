@@ -31,8 +31,9 @@ from trimaran.api.messages import (
 )
 from trimaran.hooks.frontend import FrontendError
 from trimaran.runtime.base.config import NodeConfig
-from trimaran.runtime.node import Node, open_node
 from trimaran_etcd import tracing
+from trimaran_server.lifecycle import open_node
+from trimaran_server.node import Node
 from trimaran_testing.cluster import QuietLog, open_cluster
 
 PUT = "/etcdserverpb.KV/Put"

@@ -11,7 +11,7 @@ from tests.plugins.tasks.running import under_trio
 from trimaran.api import messages as pb
 from trimaran.api.errors import PermissionDenied
 from trimaran_diagnostics import health
-from trimaran_parts.service_host.activity import NodeActivity
+from trimaran_server.plugins.services.activity import NodeActivity
 from trimaran_testing.cluster import open_cluster
 
 CONSOLE = "/trimaran.Console/"

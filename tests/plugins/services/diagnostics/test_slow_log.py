@@ -1,18 +1,19 @@
 """The slow-request log says where the time went. The members here have a stopwatch that only the test moves."""
 
+from functools import partial
 from types import SimpleNamespace
 
 import pytest
 
-from tests.kernel.member.plain import PlainMember, serve
+from tests.kernel.member.plain import PlainMember, PolicyPlugins, serve
 from tests.plugins.services.diagnostics.nodes import Warnings
 from trimaran.api import messages as pb
 from trimaran.api.policy import AdmissionCheck, Authorizer, allow
 from trimaran.member.access.authorizers import Link
-from trimaran.member.pipeline.admission import Check
-from trimaran.member.pipeline.pipeline import PolicyPlugins
+from trimaran.runtime.base.slowness import Slowness
 from trimaran_diagnostics.slow_log import BURST, REFILL_S, SlowLog, SlowLogOptions
-from trimaran_parts.metrics.slowness import Slowness
+from trimaran_server.node import described
+from trimaran_server.pipeline.admission import Check
 
 PUT, RANGE = "/etcdserverpb.KV/Put", "/etcdserverpb.KV/Range"
 WRITE = pb.PutRequest(key=b"/app/k", value=b"secret value")
@@ -99,12 +100,17 @@ def test_list_of_several_turns_counts_only_its_own_slices_as_work():
     wanted = {"key": "e/", "range_end": "e0", "keys": 20_000, "work_seconds": 0.15, "other_seconds": 0.05}
     assert plain.line.items() >= wanted.items()
 
+    def warn_of_slow_turn(log, *, with_keys):
+        slowness = Slowness(log, 0.1, 1.0)
+        slowness.describe = partial(described, with_keys=with_keys)
+        slowness.ticked(0.15, 0.0, *longest)
+
     longest = plain.member.activity.take_longest()
-    Slowness(without_keys := Warnings(), 0.1, 1.0, may_log_keys=False).ticked(0.15, 0.0, *longest)
+    warn_of_slow_turn(without_keys := Warnings(), with_keys=False)
     (turn,) = without_keys.named("slow_turn", ran=RANGE)
     assert not turn.keys() & {"key", "range_end"}
 
-    Slowness(plain.log, 0.1, 1.0, may_log_keys=True).ticked(0.15, 0.0, *longest)
+    warn_of_slow_turn(plain.log, with_keys=True)
     (turn,) = plain.log.named("slow_turn", ran=RANGE, key="e/", address="test", ran_seconds=0.15)
     assert "CPU" not in turn["next_step"]
     assert plain.member.activity.take_longest() == (None, 0.0)

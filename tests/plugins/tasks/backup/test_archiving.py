@@ -32,7 +32,7 @@ from trimaran_backup.files import read_note
 from trimaran_backup.names import AGES
 from trimaran_backup.run import request
 from trimaran_client import Permission, open_node_blocking
-from trimaran_parts.maintenance import journal, recent_entries
+from trimaran_server.services.maintenance import journal, recent_entries
 from trimaran_support.journal import READ_PATH, SNAPSHOT_PATH, Point, Query
 from trimaran_support.times import format_time
 

@@ -178,7 +178,7 @@ def test_node_that_is_closed_immediately_archives_its_write(tmp_path, url, befor
 
 
 def test_close_archives_the_last_writes_of_other_tasks(tmp_path, url, monkeypatch):
-    monkeypatch.setattr("trimaran_parts.tasks.runner.GRACE_S", 60)
+    monkeypatch.setattr("trimaran_server.plugins.tasks.runner.GRACE_S", 60)
     started = threading.Event()
 
     async def farewell(client):

@@ -8,8 +8,8 @@ from tests.kernel.member.plain import PlainMember
 from tests.plugins.testing.sim.plans import seeds_with
 from tests.system.mutations.inject import Mutation, mutated
 from trimaran.member.parts.peer_rpc_codec import PeerMethod
-from trimaran_parts.autojoin.admission import Admission
-from trimaran_parts.autojoin.protocol import Found, JoinRequest, JoinResponse, Newcomer, Standing
+from trimaran_server.autojoin.admission import Admission
+from trimaran_server.autojoin.protocol import Found, JoinRequest, JoinResponse, Newcomer, Standing
 from trimaran_testing.sim.plan import make_plan
 from trimaran_testing.sim.plan_types import RunSettings
 from trimaran_testing.sim.run import run

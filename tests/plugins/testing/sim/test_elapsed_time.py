@@ -238,7 +238,7 @@ async def test_time_since_a_snapshot_counts_after_its_restore(computer, tmp_path
 async def leave_as_release_0_5(store):
     """Turn the state into one of cluster version 3.7.5, with the entries of a downgrade. The store must close next."""
     member, older = store.node.member, Version(3, 7, 5)
-    store.node.versions._proposed = True  # or it would raise the version again
+    store.node.replica.versions._proposed = True  # or it would raise the version again
     for kind, body in (Kind.DOWNGRADE, encode_version(older)), (Kind.CLUSTER_VERSION, Step(FLOOR, older).encode()):
         await wait_for(partial(member.propose, kind, body))
     assert [lease.deadline for lease in member.machine.lessor.all()] == [None, None]

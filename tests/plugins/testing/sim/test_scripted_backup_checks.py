@@ -4,7 +4,7 @@ import pytest
 
 from trimaran.api.errors import ApiError
 from trimaran_client.requests import Delete, Put, Txn
-from trimaran_parts.upkeep import corruption
+from trimaran_server.upkeep import corruption
 from trimaran_testing.sim.plan_types import SHARED_LOG, Fault
 from trimaran_testing.sim.rpc import Compact
 from trimaran_testing.sim.script import scripted

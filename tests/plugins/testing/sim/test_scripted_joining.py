@@ -44,7 +44,7 @@ def test_member_joins_although_a_follower_does_not_know_of_it():
 
 @pytest.mark.parametrize("auto_join", [False, True])
 def test_member_joins_although_a_follower_hangs(auto_join, monkeypatch):
-    monkeypatch.setattr("trimaran_parts.autojoin.engine.ROUND_S", 1.0)  # as if the offer came late in its round
+    monkeypatch.setattr("trimaran_server.autojoin.engine.ROUND_S", 1.0)  # as if the offer came late in its round
     with cluster_and_follower(auto_join=auto_join) as (cluster, paused):
         cluster.pause(paused)
         new = add(cluster, cluster.new_host(), ask_first=paused)

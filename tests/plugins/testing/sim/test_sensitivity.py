@@ -84,7 +84,7 @@ BUGS = [
     (
         Mutation(
             "an observer misses events",
-            "trimaran_parts.observers:ObserverQueue.add",
+            "trimaran_server.pipeline.observers:ObserverQueue.add",
             "self._is_full() and",
             "self._added % 9 == 8 and",
         ),
@@ -118,7 +118,10 @@ BUGS = [
     ),
     (
         Mutation(
-            "the majority is blamed", "trimaran_parts.upkeep.verdict:conclude", "member not in group", "member in group"
+            "the majority is blamed",
+            "trimaran_server.upkeep.verdict:conclude",
+            "member not in group",
+            "member in group",
         ),
         lambda plan: has(plan, "divergence"),
         "only damage is repaired",
@@ -206,7 +209,7 @@ BUGS = [
     (
         Mutation(
             "a membership change counts on members that are down",
-            "trimaran.member.services.cluster:Reconfiguration._validate",
+            "trimaran_server.services.cluster:Reconfiguration._validate",
             " or self._check_health(change)",
             "",
         ),

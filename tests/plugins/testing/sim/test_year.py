@@ -15,7 +15,7 @@ import trio
 from trimaran.member.base.config import CATCH_UP_ENTRIES, SNAPSHOT_COUNT
 from trimaran.member.parts.elapsed_time import WAKE_GRACE_S
 from trimaran.recipes import WorkQueue
-from trimaran_parts.upkeep import history_policy
+from trimaran_server.upkeep import history_policy
 from trimaran_testing.sim.computer import Computer
 
 MINUTE_S, HOUR_S, DAY_S, YEAR_S = 60, 3_600, 86_400, 365 * 86_400
