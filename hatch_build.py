@@ -147,7 +147,7 @@ HOT = (
     "trimaran_policy/index.py",
     "trimaran_policy/policy.py",
     "trimaran_policy/source.py",
-    "trimaran_encrypted/cipher.py",
+    "trimaran_cipher/cipher.py",
     "trimaran_encrypted/records.py",
     "trimaran_etcd/call.py",
     "trimaran_etcd/context.py",

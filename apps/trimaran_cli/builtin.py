@@ -87,7 +87,7 @@ GROUPS: Final = {
         Command(
             "salvage",
             "Rescue the data of a damaged member from SOURCE into the new directory TARGET.",
-            "trimaran_cli.salvage:salvage",
+            "trimaran_cli.salvage.command:salvage",
         ),
         Command("export", "Write the keys that begin with PREFIX to a JSON file.", "trimaran_cli.ctl.export:export"),
         Command("import", "Put the keys of an exported FILE, after a preview.", "trimaran_cli.ctl.importing:import_"),

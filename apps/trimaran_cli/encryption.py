@@ -11,12 +11,12 @@ import click
 
 from trimaran.flock import wait_for_lock
 from trimaran.platforms import require_posix
+from trimaran_cipher.cipher import Key, new_key
+from trimaran_cipher.key_file import KeyFile, KeyFileError, read_key_file, retired_path, write_key_file
 from trimaran_cli.ctl.grammar import CtlGroup
 from trimaran_cli.rotation import reencrypt, status
 from trimaran_cli.values import UserPath
 from trimaran_client.file_locks import LockFile
-from trimaran_encrypted.cipher import Key, new_key
-from trimaran_encrypted.key_file import KeyFile, KeyFileError, read_key_file, retired_path, write_key_file
 
 _file = click.argument("file", type=UserPath(dir_okay=False, path_type=Path))
 _key_id = click.argument("key_id", metavar="ID")

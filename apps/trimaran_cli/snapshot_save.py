@@ -15,6 +15,7 @@ import click
 import trio
 
 from trimaran.hooks.storage import StorageError
+from trimaran_cipher.files import StreamEncoder
 from trimaran_cli.ctl.exits import Failed, bad_args
 from trimaran_cli.ctl.flags import Settings, command
 from trimaran_cli.ctl.grammar import flag
@@ -32,7 +33,6 @@ from trimaran_client.recipes.snapshot import (
 )
 from trimaran_client.remote.connecting import RemoteClient
 from trimaran_encrypted import Keyring
-from trimaran_encrypted.files import StreamEncoder
 from trimaran_support.locations import expand_home, has_variable, path_mistake
 from trimaran_support.s3 import S3Store
 from trimaran_support.s3_url import SCHEME, S3Error, S3Url

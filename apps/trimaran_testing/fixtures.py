@@ -26,7 +26,10 @@ from urllib.parse import urlsplit
 import pytest
 
 from trimaran.api.errors import LeaseNotFound
-from trimaran_client import BlockingClient, NodeSettings, open_node_blocking, open_store_blocking
+from trimaran_client import BlockingClient
+from trimaran_host.embedded.blocking import open_node_blocking
+from trimaran_host.embedded.opening import NodeSettings
+from trimaran_host.shared.blocking import open_store_blocking
 from trimaran_testing.backends import chosen as chosen
 from trimaran_testing.backends import chosen_settings
 from trimaran_testing.failover import AsyncioTestCluster, BlockingTestCluster, open_cluster_blocking

@@ -1,9 +1,6 @@
-"""The public path of trimaran_client, with its names and its docstring."""
+"""The public path of trimaran_client, with its docstring, its names, and those that open a node or a store."""
 
-from typing import TYPE_CHECKING
+from trimaran.lazy import lazy as _lazy
+from trimaran_client import __doc__  # noqa: F401
 
-if TYPE_CHECKING:
-    from trimaran_client import *  # noqa: F403
-else:
-    # Not an alias in sys.modules: a module imported through an alias is loaded twice, with two copies of each class.
-    from trimaran_client import __all__, __dir__, __doc__, __getattr__  # noqa: F401
+__getattr__, __dir__, __all__ = _lazy("trimaran", "client.pyi")

@@ -1,10 +1,10 @@
 """Modules that import their names on first use.
 
 The names are listed once, in the module's stub, one per line: `from trimaran_client.auth import Auth as Auth`. Type
-checkers and editors read the same lines.
+checkers and editors read the same lines. `from trimaran_client import *` adds the names of another such module.
 
 lazy_loader 0.6 cannot replace this: it only loads names from below the calling package, and its `attach_stub` rejects
-four of our seven stubs, which re-export names of other packages (`trimaran.connect`, for example).
+several of our stubs, which re-export names of other packages (`trimaran.connect`, for example).
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from pkgutil import get_data
 from typing import Any
 
 _LINE = re.compile(r"^from (\S+) import (\w+) as \2\b", re.MULTILINE)
+_STAR = re.compile(r"^from (\S+) import \*", re.MULTILINE)
 
 
 def lazy(package: str, stub: str = "__init__.pyi") -> tuple[Callable[[str], Any], Callable[[], list[str]], list[str]]:
@@ -24,7 +25,8 @@ def lazy(package: str, stub: str = "__init__.pyi") -> tuple[Callable[[str], Any]
     module = package if stub == "__init__.pyi" else f"{package}.{stub.removesuffix('.pyi')}"
     text = get_data(package, stub)
     assert text is not None, f"{package} is installed without {stub}"
-    home = {name: source for source, name in _LINE.findall(text.decode())}
+    home = {name: source for source in _STAR.findall(text.decode()) for name in import_module(source).__all__}
+    home |= {name: source for source, name in _LINE.findall(text.decode())}
 
     def get(name: str) -> Any:
         source = home.get(name)

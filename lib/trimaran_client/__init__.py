@@ -1,7 +1,7 @@
 """The client API, for embedded nodes and remote endpoints. docs/client.md describes it.
 
-Programs import it as `trimaran.client`. The names are listed in `__init__.pyi` and imported on first use, because
-those that open a node or a store are in trimaran_host, which imports the whole kernel.
+Programs import it as `trimaran.client`. The names are listed in `__init__.pyi` and imported on first use, so
+that a program loads only what it uses.
 In this map and in those of the sub-packages, a row imports only the rows above it.
 
 values.py              the results of calls

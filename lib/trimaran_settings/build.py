@@ -9,7 +9,8 @@ from pathlib import Path
 from typing import Any
 
 from trimaran.api.learner_policy import LearnerMode, LearnerPolicy
-from trimaran.node import DEFAULT_PEER_URL, AutoCompactionMode, ConfigError, NodeConfig
+from trimaran.member.base.config import AutoCompactionMode
+from trimaran.runtime.base.config import DEFAULT_PEER_URL, ConfigError, NodeConfig
 from trimaran_settings.declared import DeclaredOptions
 from trimaran_settings.model import BACKUP, SETTINGS
 from trimaran_settings.plugin_options import (

@@ -16,7 +16,7 @@ from difflib import get_close_matches
 from pathlib import Path
 from typing import Any
 
-from trimaran.node import ConfigError
+from trimaran.runtime.base.config import ConfigError
 from trimaran_settings.etcd_settings import (
     MISTAKEN_KEYS,
     NANOSECONDS,

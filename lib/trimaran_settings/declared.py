@@ -10,7 +10,7 @@ from typing import Any, Final
 from trimaran.hooks.loader import KINDS, PluginError, Plugins
 from trimaran.hooks.option_fields import FROM_FILE, OptionField, option_fields, reference_in
 from trimaran.hooks.option_types import converted
-from trimaran.node import NodeConfig
+from trimaran.runtime.base.config import NodeConfig
 from trimaran_settings.model import PLUGIN_KINDS
 from trimaran_settings.plugin_files import is_built_in, listed
 from trimaran_settings.plugin_options import is_path_option

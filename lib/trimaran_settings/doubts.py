@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping
 from functools import partial
 from typing import Any, Final
 
-from trimaran.node import NodeConfig
+from trimaran.runtime.base.config import NodeConfig
 from trimaran_settings.config_file import ConfigFile
 from trimaran_settings.declared import DeclaredOptions
 from trimaran_settings.model import SETTINGS

@@ -9,10 +9,11 @@ import trimaran
 from trimaran.hooks.loader import GivenName, Plugins
 from trimaran.hooks.transport import UNIX, scheme_of
 from trimaran.hooks.wrapper import WrapperPlugin
-from trimaran.node import NodeConfig, selected_plugins
+from trimaran.runtime.base.config import NodeConfig
 from trimaran_settings.model import BACKUP
 from trimaran_settings.plugin_files import OWN_PACKAGE, given_plugins, package_of
 from trimaran_settings.plugin_options import OPTION_KINDS
+from trimaran_settings.preflight import selected_plugins
 from trimaran_settings.protections import name_of
 
 _BUILT_IN: Final = f"{OWN_PACKAGE} {trimaran.__version__}"

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from trimaran.node import ConfigError, NodeConfig
+from trimaran.runtime.base.config import ConfigError, NodeConfig
 from trimaran_settings.build import complete, node_config
 from trimaran_settings.config_file import ConfigFile, ConfigFileError, read_config_file
 from trimaran_settings.doubts import doubts

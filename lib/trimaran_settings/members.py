@@ -10,7 +10,7 @@ import re
 from collections.abc import Mapping
 from typing import Any, Final
 
-from trimaran.node import ConfigError
+from trimaran.runtime.base.config import ConfigError
 from trimaran_settings.model import SETTINGS
 from trimaran_settings.plugin_options import overlaid
 from trimaran_settings.syntax import URLS, suggestion

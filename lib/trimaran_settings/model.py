@@ -33,7 +33,7 @@ from trimaran.hooks.storage import StoragePlugin
 from trimaran.hooks.tasks import Task, TaskFunction, TaskPlugin
 from trimaran.hooks.transport import TransportPlugin
 from trimaran.hooks.wrapper import WrapperPlugin
-from trimaran.node import AutoCompactionMode
+from trimaran.member.base.config import AutoCompactionMode
 from trimaran_settings import syntax
 from trimaran_settings.plugin_options import PluginOptions
 from trimaran_settings.syntax import RETENTION, Syntax, choice, integer_range

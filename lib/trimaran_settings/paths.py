@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from trimaran.hooks.loader import PluginError, Plugins
 from trimaran.hooks.option_fields import option_fields
-from trimaran.node import NodeConfig
+from trimaran.runtime.base.config import NodeConfig
 from trimaran_settings import syntax
 from trimaran_settings.build import complete
 from trimaran_settings.declared import anchored, each_path

@@ -12,7 +12,7 @@ from dataclasses import asdict
 from typing import Any, Final
 
 from trimaran.hooks.loader import Plugins
-from trimaran.node import ConfigError, NodeConfig
+from trimaran.runtime.base.config import ConfigError, NodeConfig
 from trimaran_server.plugins.frontends.selection import selected_frontends
 
 #: A transport with another scheme may use the certificates.

@@ -23,7 +23,7 @@ from types import ModuleType
 from typing import Any, Final
 
 from trimaran.hooks.loader import KINDS, GivenName, PluginError, Plugins, installed
-from trimaran.node import NodeConfig
+from trimaran.runtime.base.config import NodeConfig
 from trimaran_settings.model import PLUGIN_KINDS, SETTINGS
 from trimaran_settings.plugin_options import PluginOptions, merged
 from trimaran_settings.syntax import parse_option

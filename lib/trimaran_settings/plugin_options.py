@@ -12,7 +12,7 @@ from typing import Any, Final
 from trimaran.hooks.commands import COMMANDS
 from trimaran.hooks.loader import KINDS
 from trimaran.hooks.option_fields import reference_in
-from trimaran.node import ConfigError
+from trimaran.runtime.base.config import ConfigError
 from trimaran_settings.syntax import suggestion
 
 PluginOptions = Mapping[str, Mapping[str, Any]]

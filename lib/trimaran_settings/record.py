@@ -19,7 +19,7 @@ from trimaran.disk.fsync import fsync_dir, fsync_file, replace_file
 from trimaran.hooks.loader import GivenName
 from trimaran.hooks.option_fields import reference_in
 from trimaran.hooks.storage import StorageError
-from trimaran.node import ConfigError, NodeConfig
+from trimaran.runtime.base.config import ConfigError, NodeConfig
 from trimaran_settings import protections
 from trimaran_settings.backup_mark import BEGAN_EMPTY, HAD_BACKUP
 from trimaran_settings.declared import DeclaredOptions

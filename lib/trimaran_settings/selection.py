@@ -6,10 +6,11 @@ from typing import Any, Final, NamedTuple
 
 from trimaran.hooks.loader import KINDS, Plugins, installed, make_options
 from trimaran.hooks.log import Logger
-from trimaran.node import ConfigError, NodeConfig, is_required_at_start, selected_plugins
+from trimaran.runtime.base.config import ConfigError, NodeConfig
 from trimaran_server.plugins.frontends.selection import selected_frontends
 from trimaran_settings.inventory import encrypting_wrappers, has_plain_backup
 from trimaran_settings.plain_listeners import WITHOUT_TLS, check_listeners
+from trimaran_settings.preflight import is_required_at_start, selected_plugins
 from trimaran_settings.syntax import suggestion
 
 _KINDS: Final = {kind.name: kind for kind in KINDS}

@@ -6,7 +6,7 @@ from dataclasses import fields
 from operator import attrgetter
 from typing import Any, Final, NamedTuple
 
-from trimaran.node import NodeConfig
+from trimaran.runtime.base.config import NodeConfig
 
 DEFAULTS: Final = NodeConfig()
 _FIELDS: Final = frozenset(field.name for field in fields(NodeConfig))

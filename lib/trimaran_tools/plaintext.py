@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from trimaran.hooks.loader import Plugins
-from trimaran.node import NodeConfig, encrypting_wrappers
+from trimaran.runtime.base.config import NodeConfig
+from trimaran_settings.inventory import encrypting_wrappers
 from trimaran_tools.snapshot_file import RestoreError
 
 

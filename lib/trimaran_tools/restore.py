@@ -34,7 +34,7 @@ from trimaran.state.deadline import DEADLINES_SINCE
 from trimaran.state.dump import DumpError
 from trimaran.state.entry import SINCE, Kind
 from trimaran.state.version import Version
-from trimaran_encrypted.files import Decrypter
+from trimaran_cipher.files import Decrypter
 from trimaran_snapshot.bolt import BoltError
 from trimaran_tools.new_directory import NewDirectory, check_target
 from trimaran_tools.revision_bump import compacted_at, read_bumped

@@ -20,7 +20,8 @@ from trimaran.mvcc.revision import Revision, revision_key
 from trimaran.state import cluster_version, meta
 from trimaran.state.dump import MAGIC, DumpError, read_dump, read_parts
 from trimaran.state.version import VERSIONS
-from trimaran_encrypted import Keyring, files
+from trimaran_cipher import files
+from trimaran_cipher.keyring import Keyring
 from trimaran_snapshot import etcd_database
 from trimaran_snapshot.bolt import BoltError, BoltFile, ReadAt, whole_bytes
 from trimaran_support.locations import expand_home

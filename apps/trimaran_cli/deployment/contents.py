@@ -17,6 +17,8 @@ from typing import Any, Final
 import tomlkit
 
 from trimaran.hooks.transport import ALIASES, TransportPlugin
+from trimaran_cipher.cipher import new_key
+from trimaran_cipher.key_file import KeyFile, write_key_file
 from trimaran_cli.deployment.certificates import CERTIFICATE_DAYS, CLIENT, SERVER, Authority, Credential
 from trimaran_cli.deployment.directory import read_text
 from trimaran_cli.deployment.plan import (
@@ -29,8 +31,6 @@ from trimaran_cli.deployment.plan import (
     Member,
     url,
 )
-from trimaran_encrypted.cipher import new_key
-from trimaran_encrypted.key_file import KeyFile, write_key_file
 from trimaran_settings.config_file import CONFIG_DIR
 from trimaran_settings.model import BACKUP
 from trimaran_settings.plugin_options import merged

@@ -21,6 +21,7 @@ from trimaran.disk.datadir import LOCK, is_used, read_format
 from trimaran.hooks.loader import PluginError
 from trimaran.node import NodeConfig, encrypting_wrappers
 from trimaran_cli.deployment.changes import write_all
+from trimaran_cli.deployment.closed_store import read_closed_store
 from trimaran_cli.deployment.directory import INCOMPLETE, writing_files
 from trimaran_cli.deployment.existing import MemberFolder
 from trimaran_cli.deployment.plan import CONFIG_FILE, Member
@@ -31,7 +32,6 @@ from trimaran_settings.plugin_files import loader_for
 from trimaran_settings.plugin_options import PluginOptions, overlaid
 from trimaran_settings.record import read_record
 from trimaran_tools.aging import aged
-from trimaran_tools.closed_store import read_closed_store
 from trimaran_tools.restore import Restored, StateSource, restore_state, snapshot_source
 from trimaran_tools.snapshot_file import RestoreError, check_kind, keyring_of
 

@@ -27,6 +27,8 @@ from trimaran.api import errors
 from trimaran.failures import failures_of
 from trimaran.hooks.loader import Plugins
 from trimaran.node import NodeConfig, checked_initial_cluster, encrypting_wrappers
+from trimaran_cipher.cipher import new_key
+from trimaran_cipher.files import StreamEncoder
 from trimaran_cli.migration.cutover import Follower, MigrationProgress
 from trimaran_cli.migration.fence import MigrationFailed, WriteFreeze, check_no_fence
 from trimaran_client.client import Client
@@ -34,8 +36,6 @@ from trimaran_client.recipes.snapshot import PlaintextRefused, require_unencrypt
 from trimaran_client.requests import Get
 from trimaran_client.values import Event, EventKind, StoreReplaced, WatchCompacted
 from trimaran_client.watching import Watch
-from trimaran_encrypted.cipher import new_key
-from trimaran_encrypted.files import StreamEncoder
 from trimaran_host.embedded.opening import NodeSettings, make_config
 from trimaran_tools.catch_up import CatchUpDirectory, CatchUpError, Change
 from trimaran_tools.new_directory import NewDirectory

@@ -30,9 +30,9 @@ from trimaran_backup.inspection import Inspector, no_progress
 from trimaran_backup.names import ArchiveFile
 from trimaran_backup.ranges import Range, Target
 from trimaran_backup.replay import rebuilt
+from trimaran_cipher.cipher import KEY_BYTES, Key
+from trimaran_cipher.key_file import KeyFile, write_key_file
 from trimaran_encrypted import Keyring
-from trimaran_encrypted.cipher import KEY_BYTES, Key
-from trimaran_encrypted.key_file import KeyFile, write_key_file
 from trimaran_testing.sim.destination import Bucket, Folder, SimulatedEnvironment
 from trimaran_testing.sim.leases import DRIFT
 from trimaran_testing.sim.loop import SECOND_US

@@ -6,8 +6,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from trimaran.hooks.transport import scheme_of
-from trimaran_encrypted.cipher import KEY_BYTES, Key
-from trimaran_encrypted.key_file import KeyFile, write_key_file
+from trimaran_cipher.cipher import KEY_BYTES, Key
+from trimaran_cipher.key_file import KeyFile, write_key_file
 from trimaran_testing.sim.access import audit_file, policy
 from trimaran_testing.sim.callbacks import CHECKED_PREFIX, VALUE_BYTES_MAX, admission_check, authorizer
 from trimaran_testing.sim.links import transport_plugin

@@ -10,8 +10,8 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from trimaran_encrypted.cipher import KEY_BYTES, Key
-from trimaran_encrypted.key_file import KeyFile, read_key_file, write_key_file
+from trimaran_cipher.cipher import KEY_BYTES, Key
+from trimaran_cipher.key_file import KeyFile, read_key_file, write_key_file
 from trimaran_support.key_report import REENCRYPT_PATH, STATUS_PATH, KeyReport
 from trimaran_testing.sim.access import ROOT
 from trimaran_testing.sim.call import SimCall

@@ -13,5 +13,3 @@ from trimaran_client.blocking.watching import BlockingScan as BlockingScan
 from trimaran_client.blocking.watching import BlockingWatch as BlockingWatch
 from trimaran_client.closed import ClientClosed as ClientClosed
 from trimaran_client.threads.portal import ForkedClient as ForkedClient
-from trimaran_host.embedded.blocking import BlockingNode as BlockingNode
-from trimaran_host.embedded.blocking import open_node_blocking as open_node_blocking

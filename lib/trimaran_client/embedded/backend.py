@@ -15,7 +15,7 @@ from typing import Any, Final, TypeVar
 
 from trimaran.api.call import Method
 from trimaran.api.errors import ApiError
-from trimaran.node import Node
+from trimaran.runtime.interface import Node
 from trimaran_client import wire
 from trimaran_client.backend import LEASE_KEEP_ALIVE, Backend, CallOptions, Stage
 from trimaran_client.detached import DetachedCalls

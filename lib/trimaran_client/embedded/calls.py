@@ -21,7 +21,7 @@ from trimaran_client.renewals import Renewals
 from trimaran_client.system import SYSTEM
 
 if TYPE_CHECKING:
-    from trimaran.node import Node
+    from trimaran.runtime.interface import Node
 
 #: The number of reads without a wait before other tasks run: at about 5 us each, well below a millisecond.
 READS_PER_YIELD: Final = 64

@@ -80,7 +80,3 @@ from trimaran_client.recipes.transactional import Isolation as Isolation
 from trimaran_client.recipes.transactional import TooManyConflicts as TooManyConflicts
 from trimaran_client.recipes.transactional import Transaction as Transaction
 from trimaran_client.recipes.transactional import stm as stm
-from trimaran_host.embedded.restoring import restore_snapshot as restore_snapshot
-from trimaran_tools.snapshot_file import RestoreError as RestoreError
-from trimaran_tools.snapshot_file import SnapshotStatus as SnapshotStatus
-from trimaran_tools.snapshot_file import snapshot_status as snapshot_status

@@ -10,9 +10,9 @@ from trimaran.hooks.order import SharedLog
 from trimaran.hooks.spec import hookimpl
 from trimaran.hooks.storage import LogStore, StateStore
 from trimaran.hooks.wrapper import Wrapper, WrapperOptions, WrapperPlugin
-from trimaran_encrypted.cipher import Key, id_in
-from trimaran_encrypted.files import encrypt_temporary_file
-from trimaran_encrypted.keyring import Keyring
+from trimaran_cipher.cipher import Key, id_in
+from trimaran_cipher.files import encrypt_temporary_file
+from trimaran_cipher.keyring import Keyring
 from trimaran_encrypted.log import EncryptedLog
 from trimaran_encrypted.shared_log import EncryptedSharedLog
 from trimaran_encrypted.state import EncryptedState

@@ -7,8 +7,8 @@ from collections.abc import Sequence
 from trimaran.hooks.storage import LogContents, LogStore
 from trimaran.hooks.wrapper import ForwardingLog
 from trimaran.order import Entry, HardState
-from trimaran_encrypted.cipher import HEADER_BYTES
-from trimaran_encrypted.keyring import Keyring
+from trimaran_cipher.cipher import HEADER_BYTES
+from trimaran_cipher.keyring import Keyring
 from trimaran_encrypted.records import seal_entries, unseal_entry
 
 

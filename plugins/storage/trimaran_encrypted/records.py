@@ -11,8 +11,8 @@ from typing import Final
 
 from trimaran.mvcc.revision import Revision
 from trimaran.order import Entry
-from trimaran_encrypted.cipher import Key
-from trimaran_encrypted.keyring import Keyring
+from trimaran_cipher.cipher import Key
+from trimaran_cipher.keyring import Keyring
 
 #: Each kind of message has its own first byte of context. The others are P (state.py), B, M, S (shared_log.py) and F, T
 #: (files.py).

@@ -15,9 +15,9 @@ from trimaran.disk.scratch import scratch_directory, scratch_file
 from trimaran.hooks.order import AskableLog, Batch, PendingCall, Position, SharedLog, SharedLogError, View
 from trimaran.hooks.storage import StorageError
 from trimaran.hooks.wrapper import ForwardingSharedLog
-from trimaran_encrypted.cipher import HEADER_BYTES, id_in
-from trimaran_encrypted.files import BLOCK_BYTES, StreamEncoder, key_header_of, open_stream
-from trimaran_encrypted.keyring import Keyring
+from trimaran_cipher.cipher import HEADER_BYTES, id_in
+from trimaran_cipher.files import BLOCK_BYTES, StreamEncoder, key_header_of, open_stream
+from trimaran_cipher.keyring import Keyring
 from trimaran_encrypted.shared_use import SharedKeyUse
 
 _BATCH: Final = Struct(">cQQQ")

@@ -16,8 +16,8 @@ from trimaran.hooks.storage import StateSnapshot, StateStore, read_revisions
 from trimaran.hooks.wrapper import ForwardingSnapshot, ForwardingState
 from trimaran.mvcc.batch import WriteBatch
 from trimaran.mvcc.revision import Revision, in_parts
-from trimaran_encrypted.cipher import HEADER_BYTES, Key
-from trimaran_encrypted.keyring import Keyring
+from trimaran_cipher.cipher import HEADER_BYTES, Key
+from trimaran_cipher.keyring import Keyring
 from trimaran_encrypted.records import seal_revisions, unseal_revision
 
 _LOG_KEYS_BUCKET: Final = "encryptionLogKeys"

@@ -31,7 +31,7 @@ from trimaran_backup.ownership import Ownership
 from trimaran_backup.reviews import Reviews, record_ages
 from trimaran_backup.run import Environment, Memory, Position, Run
 from trimaran_backup.tenure import Tenure
-from trimaran_encrypted import Keyring
+from trimaran_cipher.keyring import Keyring
 from trimaran_support.journal import Point
 
 T = TypeVar("T")

@@ -23,9 +23,9 @@ from trimaran_backup.destination import Destination, Download, Upload
 from trimaran_backup.errors import ArchiveError, UnusableError
 from trimaran_backup.names import HEAD, ArchiveFile, FileKind
 from trimaran_backup.rereading import RereadDownload
-from trimaran_encrypted import Keyring
-from trimaran_encrypted.cipher import Key
-from trimaran_encrypted.files import StreamEncoder, open_stream
+from trimaran_cipher.cipher import Key
+from trimaran_cipher.files import StreamEncoder, open_stream
+from trimaran_cipher.keyring import Keyring
 
 MAGIC: Final = b"trimaran archive 1\n"
 LINK_BYTES: Final = 4

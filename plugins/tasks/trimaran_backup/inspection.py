@@ -16,7 +16,7 @@ from trimaran_backup.clocks import second_of
 from trimaran_backup.errors import ArchiveError, UnusableError
 from trimaran_backup.files import LINK_BYTES, has_key, open_file
 from trimaran_backup.names import ArchiveFile, FileKind
-from trimaran_encrypted import Keyring
+from trimaran_cipher.keyring import Keyring
 from trimaran_support.journal import decode_entries, fingerprint
 from trimaran_tools import CLOCK_TOLERANCE_S, ReplayError
 

@@ -30,7 +30,8 @@ from trimaran_backup.ranges import Target as Target
 from trimaran_backup.replay import Rebuilt, rebuilt
 from trimaran_backup.tenure import RestoredFrom, Tenure, write_tenure
 from trimaran_backup.urls import open_destination
-from trimaran_encrypted import Encryption, Keyring
+from trimaran_cipher.keyring import Keyring
+from trimaran_encrypted import Encryption
 from trimaran_support.temporary import temporary_folder
 from trimaran_tools import Pairs, ReadState, Restored, StateSource, StoredKeys, member_count, restore_state
 

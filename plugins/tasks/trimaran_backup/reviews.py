@@ -29,7 +29,7 @@ from trimaran_backup.ranges import Target
 from trimaran_backup.run import Failures, Position, Run
 from trimaran_backup.snapshots import save_snapshot
 from trimaran_backup.superseded import delete_superseded
-from trimaran_encrypted.cipher import Key
+from trimaran_cipher.cipher import Key
 from trimaran_support.journal import Witness
 
 #: A listing finds files that someone has deleted. There is one after this many intervals, and at least one per hour.

@@ -27,8 +27,8 @@ from trimaran_backup.names import ArchiveFile, FileKind, FolderName
 from trimaran_backup.options import RETENTION_S, BackupOptions
 from trimaran_backup.ownership import Ownership
 from trimaran_backup.urls import open_destination
-from trimaran_encrypted import Keyring
-from trimaran_encrypted.cipher import Key
+from trimaran_cipher.cipher import Key
+from trimaran_cipher.keyring import Keyring
 from trimaran_support.journal import IS_ALONE_PATH, WITNESS_PATH, Point, Query, Witness
 
 T = TypeVar("T")

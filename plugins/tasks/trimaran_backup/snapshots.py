@@ -15,7 +15,7 @@ from trimaran_backup.errors import ArchiveError
 from trimaran_backup.files import FileWriter
 from trimaran_backup.names import ArchiveFile, FileKind
 from trimaran_backup.run import Position, Run, request
-from trimaran_encrypted.cipher import Key
+from trimaran_cipher.cipher import Key
 from trimaran_support.journal import REPORT_BYTES, SNAPSHOT_PATH, Link, Query, Report
 
 _WRITE_BYTES: Final = 1024 * 1024

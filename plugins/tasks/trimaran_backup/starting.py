@@ -48,7 +48,7 @@ from trimaran_backup.staging import staged
 from trimaran_backup.standby import Standby, standby_reason
 from trimaran_backup.tenure import RestoredFrom, Tenure, TenureState, read_tenure, write_tenure
 from trimaran_backup.urls import open_destination
-from trimaran_encrypted import Keyring
+from trimaran_cipher.keyring import Keyring
 from trimaran_support.s3_url import SCHEME
 from trimaran_support.swapping import beside
 from trimaran_tools import RestoreError

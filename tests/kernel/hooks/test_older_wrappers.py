@@ -2,10 +2,10 @@
 
 import pytest
 
+from trimaran.client import open_node_blocking
 from trimaran.hooks.wrapper import ForwardingState, Wrapper, WrapperPlugin
 from trimaran.mvcc.batch import WriteBatch
 from trimaran.mvcc.revision import Revision
-from trimaran_client import open_node_blocking
 
 
 def mirrored(record):

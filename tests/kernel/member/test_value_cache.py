@@ -6,12 +6,12 @@ from tests.kernel.member.plain import PlainMember
 from tests.plugins.parts.metrics.scraping import scrape
 from trimaran.api import errors
 from trimaran.api import messages as pb
+from trimaran.client import open_node_blocking
 from trimaran.hooks.storage import StorageError
 from trimaran.member.parts.value_reads import SHORT_READS_MAX
 from trimaran.mvcc.errors import MissingRecord
 from trimaran.mvcc.values import is_stub
 from trimaran.state.machine import Machine
-from trimaran_client import open_node_blocking
 from trimaran_sqlite import SqliteState
 
 KV = "/etcdserverpb.KV/"

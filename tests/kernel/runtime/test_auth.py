@@ -11,12 +11,12 @@ import pytest
 import trio
 
 from trimaran.api import errors
+from trimaran.client import open_node
 from trimaran.hooks.auth import AuthError, AuthOptions, AuthPlugin, Bearer
 from trimaran.hooks.loader import PluginError
 from trimaran.runtime.access.auth import AuthProviders, token_setting
 from trimaran.runtime.access.passwords import THREADS, WAITING_MAX, OpenedPlugins
 from trimaran.runtime.base.config import ConfigError, NodeConfig
-from trimaran_client import open_node
 from trimaran_server.services.auth import SIGN_INS_MAX
 from trimaran_testing.recording import KeptLog
 

@@ -22,8 +22,8 @@ from trimaran.runtime.failure import NodeError
 from trimaran.runtime.storage.spool import IncomingFile, Spool
 from trimaran.runtime.storage.stores import open_stores
 from trimaran.runtime.storage.wrappers import Wrappers
-from trimaran_encrypted.cipher import new_key
-from trimaran_encrypted.key_file import KeyFile, write_key_file
+from trimaran_cipher.cipher import new_key
+from trimaran_cipher.key_file import KeyFile, write_key_file
 from trimaran_server.lifecycle import open_node
 from trimaran_testing.cluster import open_cluster
 from trimaran_testing.recording import KeptLog

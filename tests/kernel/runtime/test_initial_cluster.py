@@ -7,11 +7,11 @@ import trio
 
 from tests.kernel.runtime.nodes import config
 from tests.system.durability.nodes import QUIET
+from trimaran.client import open_node as open_embedded
 from trimaran.hooks.storage import StorageForeignError
 from trimaran.runtime.base.config import ConfigError
 from trimaran.runtime.cluster.initial_cluster import as_registered, same_urls
 from trimaran.state.membership import MemberInfo
-from trimaran_client import open_node as open_embedded
 from trimaran_client.recipes.snapshot import save_snapshot
 from trimaran_server.lifecycle import open_node
 from trimaran_tools.restore import restore_snapshot

@@ -25,8 +25,8 @@ from trimaran.runtime.storage.stores import open_directory
 from trimaran.state import meta
 from trimaran.state.entry import Kind
 from trimaran.state.version import VERSIONS
-from trimaran_encrypted.cipher import new_key
-from trimaran_encrypted.key_file import KeyFile, write_key_file
+from trimaran_cipher.cipher import new_key
+from trimaran_cipher.key_file import KeyFile, write_key_file
 from trimaran_server.lifecycle import open_node
 from trimaran_server.upkeep.corruption import CorruptionCheck
 from trimaran_testing.cluster import open_cluster

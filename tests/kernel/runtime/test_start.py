@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 import trio
 
+from trimaran.client import EmbeddedNode, open_node
 from trimaran.hooks.loader import Plugins
 from trimaran.hooks.storage import StorageOptions, StoragePlugin
-from trimaran_client import EmbeddedNode, open_node
 
 MIB = 1024 * 1024
 

@@ -16,7 +16,8 @@ from typing import Any
 import sniffio
 
 import trimaran
-from trimaran_client import Client, open_node, open_node_asyncio
+from trimaran.client import open_node, open_node_asyncio
+from trimaran_client import Client
 
 #: Timeout for things that normally happen immediately.
 SOON_S = 30

@@ -15,7 +15,8 @@ import sniffio
 
 import trimaran
 from tests import servers
-from trimaran_client import Client, open_node, open_node_asyncio
+from trimaran.client import open_node, open_node_asyncio
+from trimaran_client import Client
 
 
 @dataclass

@@ -15,19 +15,8 @@ from tests.plugins.client.embedded.nodes import settings
 from tests.plugins.client.ends import SOON_S, End
 from trimaran.api import errors
 from trimaran.api import messages as pb
-from trimaran_client import (
-    Client,
-    Delete,
-    DeleteResult,
-    Get,
-    Key,
-    Put,
-    PutResult,
-    RangePage,
-    Txn,
-    TxnResult,
-    open_node_asyncio,
-)
+from trimaran.client import open_node_asyncio
+from trimaran_client import Client, Delete, DeleteResult, Get, Key, Put, PutResult, RangePage, Txn, TxnResult
 from trimaran_client.backend import CallOptions, LeaseHold, ResponseStream
 from trimaran_host.embedded.aio import AsyncioHold, AsyncioResponses
 

@@ -10,7 +10,8 @@ from trio.testing import MockClock, wait_all_tasks_blocked
 
 from tests.plugins.client.embedded.nodes import run, settings
 from trimaran.api import errors
-from trimaran_client import EmbeddedNode, EventKind, LeaseLost, open_node
+from trimaran.client import EmbeddedNode, open_node
+from trimaran_client import EventKind, LeaseLost
 
 
 def test_lease_is_granted_looked_up_and_revoked(tmp_path: Path) -> None:

@@ -14,12 +14,13 @@ import pytest
 from tests.plugins.client.embedded.nodes import settings
 from tests.plugins.client.ends import SOON_S
 from trimaran.api import errors
+from trimaran.client import open_node_asyncio, open_node_blocking
 from trimaran.hooks.loader import Plugins
 from trimaran.hooks.storage import StorageError, StorageOptions, StoragePlugin
 from trimaran.raft import Entry, HardState
 from trimaran.runtime.base.config import ConfigError
 from trimaran.runtime.failure import NodeError
-from trimaran_client import EventKind, Key, Put, WatchCompacted, open_node_asyncio, open_node_blocking
+from trimaran_client import EventKind, Key, Put, WatchCompacted
 
 
 def node_threads() -> list[str]:

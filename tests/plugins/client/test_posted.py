@@ -17,7 +17,8 @@ import trio
 from tests.plugins.client.embedded.nodes import settings
 from trimaran.api import errors
 from trimaran.api.messages import LockRequest
-from trimaran_client import Client, open_node, open_node_asyncio, open_node_blocking
+from trimaran.client import open_node, open_node_asyncio, open_node_blocking
+from trimaran_client import Client
 from trimaran_client.closed import ClientClosed
 from trimaran_client.threads.mailbox import Mailbox
 

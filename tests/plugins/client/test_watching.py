@@ -8,7 +8,8 @@ import pytest
 import trio
 
 from tests.plugins.client.embedded.nodes import run
-from trimaran_client import EmbeddedNode, Event, EventKind, KeyValue, Put, WatchCompacted
+from trimaran.client import EmbeddedNode
+from trimaran_client import Event, EventKind, KeyValue, Put, WatchCompacted
 from trimaran_client.embedded.task_calls import STREAM_BYTES_MAX
 
 

@@ -24,9 +24,10 @@ import pytest
 import trio
 
 from tests.servers import Server, child_environment, free_port, running, trimaran
+from trimaran.client import open_node
 from trimaran.hooks.storage import StorageError, StorageForeignError
 from trimaran.runtime.base.config import ConfigError, NodeConfig
-from trimaran_client import connect, open_node
+from trimaran_client import connect
 from trimaran_host.starting.discovery import in_dns
 from trimaran_settings.config_file import read_config_file
 

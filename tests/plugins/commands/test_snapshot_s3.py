@@ -17,8 +17,9 @@ from click.testing import CliRunner
 from tests.build import python_path
 from tests.plugins.commands.s3_server import BUCKET, environment, faulty_proxy, seaweedfs
 from tests.servers import running, trimaran
+from trimaran.client import open_node_blocking
 from trimaran_cli import main
-from trimaran_client import connect_blocking, open_node_blocking
+from trimaran_client import connect_blocking
 
 pytestmark = pytest.mark.long
 

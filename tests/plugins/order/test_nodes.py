@@ -11,12 +11,12 @@ import trio
 
 from tests.plugins.order.memory import ThreadedLog, plugin_over
 from trimaran.api import errors
+from trimaran.client import EmbeddedNode, open_node
 from trimaran.failures import failures_of
 from trimaran.hooks.loader import Plugins
 from trimaran.hooks.order import AwayError
 from trimaran.runtime.base.config import NodeConfig
 from trimaran.runtime.failure import NodeError
-from trimaran_client import EmbeddedNode, open_node
 from trimaran_server.shared_log import start
 from trimaran_server.shared_log.core import ATTEND_S, SnapshotPace
 from trimaran_testing.recording import KeptLog

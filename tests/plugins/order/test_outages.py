@@ -3,8 +3,8 @@
 import trio
 
 from tests.plugins.order.memory import ThreadedLog, plugin_over
+from trimaran.client import open_node
 from trimaran.hooks.order import AwayError
-from trimaran_client import open_node
 from trimaran_testing.recording import KeptLog
 
 QUICK = {"heartbeat_interval": 20, "election_timeout": 200}

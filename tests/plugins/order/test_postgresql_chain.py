@@ -16,8 +16,8 @@ from tests.plugins.order.server import Postgres, opened, pgbouncer
 from tests.system.cluster.harness import cluster_of, events, wait_for
 from tests.system.cluster.history import eventually
 from trimaran.hooks.order import AwayError, ChainedPosition, SharedLogError, TrimmedError, chain_of
-from trimaran_encrypted.cipher import new_key
-from trimaran_encrypted.key_file import KeyFile, write_key_file
+from trimaran_cipher.cipher import new_key
+from trimaran_cipher.key_file import KeyFile, write_key_file
 from trimaran_postgresql.chain import add_chain
 
 pytestmark = [pytest.mark.long, pytest.mark.cluster]

@@ -7,8 +7,8 @@ import pytest
 
 from tests.system.cluster.harness import wait_for
 from trimaran.api.errors import Compacted
+from trimaran.client import open_node_blocking
 from trimaran.runtime.base.host import TrioHost
-from trimaran_client import open_node_blocking
 
 pytestmark = pytest.mark.long
 

@@ -9,8 +9,8 @@ import pytest
 
 from tests.servers import child_environment
 from tests.system.cluster.harness import cluster_of, events, wait_for
-from trimaran_encrypted.cipher import new_key
-from trimaran_encrypted.key_file import KeyFile, write_key_file
+from trimaran_cipher.cipher import new_key
+from trimaran_cipher.key_file import KeyFile, write_key_file
 
 pytestmark = [pytest.mark.long, pytest.mark.cluster]
 

@@ -9,8 +9,8 @@ from tests.plugins.auth.keys import key_files
 from tests.system.durability.nodes import QUIET, Waiting
 from trimaran.api import messages as pb
 from trimaran.api.errors import InvalidAuthToken
+from trimaran.client import open_node
 from trimaran_can_i import PATH as CAN_I
-from trimaran_client import open_node
 from trimaran_server.services.auth import token_lookup
 
 RANGE = "/etcdserverpb.KV/Range"

@@ -12,13 +12,13 @@ import trio
 from tests.plugins.order.memory import ThreadedLog, plugin_over
 from tests.plugins.storage.on_server import on_server
 from trimaran.api.errors import NoLeader, Stopped
+from trimaran.client import open_node
 from trimaran.hooks.order import SharedLogError
 from trimaran.hooks.storage import StorageCorruptError, StorageError, StorageForeignError, StorageLockedError
 from trimaran.runtime.base.config import ConfigError
 from trimaran.runtime.failure import NodeError
-from trimaran_client import open_node
-from trimaran_encrypted.cipher import new_key
-from trimaran_encrypted.key_file import KeyFile, write_key_file
+from trimaran_cipher.cipher import new_key
+from trimaran_cipher.key_file import KeyFile, write_key_file
 from trimaran_server.shared_log import start
 from trimaran_server.shared_log.batch import encode_batch
 from trimaran_server.shared_log.cache_directory import FORMAT

@@ -7,8 +7,8 @@ import trio
 
 from tests.kernel.member.plain import PlainMember
 from trimaran.api.messages import PutRequest
+from trimaran.client import open_node
 from trimaran.member.base.config import MemberConfig
-from trimaran_client import open_node
 from trimaran_server.upkeep import auto_compaction, schedule
 from trimaran_testing.recording import KeptLog
 

@@ -13,9 +13,9 @@ from google.protobuf.struct_pb2 import Struct
 
 from tests.servers import etcd, running, trimaran
 from tests.system.durability.nodes import QUIET, Waiting
+from trimaran.client import open_node
 from trimaran_can_i import PATH
 from trimaran_cli import main
-from trimaran_client import open_node
 
 POLICY = """
 [roles.payments]

@@ -10,9 +10,9 @@ import pytest
 from tests.plugins.storage.batches import record as key_value
 from trimaran.disk import space
 from trimaran.hooks.storage import StorageCorruptError, StorageError
+from trimaran_cipher.cipher import new_key
+from trimaran_cipher.key_file import KeyFile, write_key_file
 from trimaran_encrypted import Encryption, Keyring
-from trimaran_encrypted.cipher import new_key
-from trimaran_encrypted.key_file import KeyFile, write_key_file
 from trimaran_lmdb.state import LmdbState
 from trimaran_sqlite import SqliteState, covering
 from trimaran_sqlite import state as sqlite_state

@@ -5,9 +5,9 @@ import shutil
 import pytest
 
 from trimaran.hooks.loader import Plugins
+from trimaran_cipher.cipher import new_key
+from trimaran_cipher.key_file import KeyFile, write_key_file
 from trimaran_encrypted import Encryption, Keyring
-from trimaran_encrypted.cipher import new_key
-from trimaran_encrypted.key_file import KeyFile, write_key_file
 from trimaran_testing.storage import batch_of, options_for, record
 from trimaran_testing.storage_log import files_below
 from trimaran_testing.storage_state import read_and_close

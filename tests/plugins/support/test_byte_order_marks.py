@@ -7,7 +7,7 @@ from trimaran import ConfigError
 from trimaran.hooks.transport import TransportError
 from trimaran_cli.deployment.issued import recorded
 from trimaran_cli.deployment.plan import ISSUED_FILE
-from trimaran_cli.salvage import _password
+from trimaran_cli.salvage.command import _password
 from trimaran_host.shared.profile import read_profile
 from trimaran_jwt.ed25519 import Ed25519
 from trimaran_nacl.keys import read_key

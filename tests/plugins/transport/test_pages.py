@@ -8,7 +8,7 @@ from pathlib import Path
 
 import trio
 
-from trimaran_client import open_node
+from trimaran.client import open_node
 
 
 def test_version_and_members_are_served_on_a_peer_port(tmp_path: Path) -> None:

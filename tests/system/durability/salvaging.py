@@ -22,11 +22,11 @@ from trimaran.runtime.storage.stores import open_directory
 from trimaran.state import auth, leases, meta
 from trimaran.state.auth import AuthState
 from trimaran.state.entry import Kind
-from trimaran_encrypted.cipher import Key
-from trimaran_encrypted.key_file import KeyFile, write_key_file
+from trimaran_cipher.cipher import Key
+from trimaran_cipher.key_file import KeyFile, write_key_file
+from trimaran_cli.salvage.run import salvage
 from trimaran_server.lifecycle import open_node
 from trimaran_tools.check import check_data_dir
-from trimaran_tools.salvage.run import salvage
 from trimaran_tools.stored_state import StoredKeys
 
 BACKENDS = {

@@ -22,10 +22,11 @@ from tests.servers import etcd, require_tool, running, trimaran
 from tests.system.durability.etcd_files import EtcdFiles, etcdctl, etcdctl_status, observe, save_etcd_files
 from trimaran.api import errors
 from trimaran.api import messages as pb
+from trimaran.client import open_node_blocking
 from trimaran.state.dump import DumpError
 from trimaran.state.machine import Machine
 from trimaran_cli import main
-from trimaran_client import connect_blocking, open_node_blocking
+from trimaran_client import connect_blocking
 from trimaran_memory import MemoryState
 from trimaran_snapshot import bolt, etcd_database
 from trimaran_snapshot.bolt import BoltError, BoltFile

@@ -19,9 +19,9 @@ from trimaran.state.dump import DumpError
 from trimaran.state.entry import Kind, encode_entry
 from trimaran.state.expiring_entry import expiring_head
 from trimaran.state.leases import restored_value, stored_deadline
+from trimaran_cli.salvage.replay import may_put, touched_by
 from trimaran_snapshot.etcd_deadlines import deadline_pages, with_deadlines
 from trimaran_tools.restore import run_restore
-from trimaran_tools.salvage.replay import may_put, touched_by
 
 
 def request(key):

@@ -12,9 +12,9 @@ import trimaran
 from tests import servers
 from tests.plugins.order.server import one_postgres
 from trimaran.disk import scratch
+from trimaran_cipher.cipher import new_key
+from trimaran_cipher.key_file import KeyFile, write_key_file
 from trimaran_client.blocking.recipes import save_snapshot_blocking
-from trimaran_encrypted.cipher import new_key
-from trimaran_encrypted.key_file import KeyFile, write_key_file
 
 _WRITES = re.compile(r'open\w*\([^"]*"([^"]*)", [\w|]*O_(?:WRONLY|RDWR)|mkdir\w*\([^"]*"([^"]*)"')
 CONFIGURATIONS = {

@@ -24,16 +24,16 @@ from trimaran.hooks.storage import StorageError
 from trimaran.order import Entry, EntryKind
 from trimaran.runtime.storage.stores import open_directory
 from trimaran.state.entry import Kind, encode_entry, encode_expiry, encode_leader_only, first_sequence
-from trimaran_cli.salvage import salvage as command
-from trimaran_encrypted.cipher import Key
-from trimaran_encrypted.key_file import KeyFile, write_key_file
+from trimaran_cipher.cipher import Key
+from trimaran_cipher.key_file import KeyFile, write_key_file
+from trimaran_cli.salvage.buckets import LOST_LEASE_TTL_S
+from trimaran_cli.salvage.command import salvage as command
+from trimaran_cli.salvage.lmdb_file import open_rows
+from trimaran_cli.salvage.report import SalvageError
+from trimaran_cli.salvage.run import DEFAULT_BUMP, salvage
 from trimaran_segments.format import decode_header, records
 from trimaran_tools.new_directory import NewDirectory
 from trimaran_tools.restore import run_restore
-from trimaran_tools.salvage.buckets import LOST_LEASE_TTL_S
-from trimaran_tools.salvage.lmdb_file import open_rows
-from trimaran_tools.salvage.report import SalvageError
-from trimaran_tools.salvage.run import DEFAULT_BUMP, salvage
 
 #: Revisions 2 to 7.
 CHANGES = [

@@ -8,7 +8,7 @@ import pytest
 
 from tests.seeds import fault_seed
 from tests.system.durability import salvaging as s
-from trimaran_tools.salvage.report import SalvageError
+from trimaran_cli.salvage.report import SalvageError
 
 pytestmark = pytest.mark.long
 

@@ -15,13 +15,13 @@ from trimaran.disk.datadir import read_format
 from trimaran.hooks.loader import Plugins
 from trimaran.hooks.storage import StorageError, StorageForeignError, StorageLockedError
 from trimaran.node import NodeConfig, open_directory
-from trimaran_cli.salvage import salvage as salvage_command
+from trimaran_cli.deployment.closed_store import read_closed_store
+from trimaran_cli.salvage.command import salvage as salvage_command
+from trimaran_cli.salvage.run import salvage
 from trimaran_client.blocking.recipes import save_snapshot_blocking
 from trimaran_support.swapping import beside, finish_swap
 from trimaran_testing.storage import content_of
-from trimaran_tools.closed_store import read_closed_store
 from trimaran_tools.restore import run_restore
-from trimaran_tools.salvage.run import salvage
 from trimaran_tools.snapshot_file import RestoreError
 
 

@@ -7,10 +7,10 @@ from contextlib import closing
 import pytest
 
 from tests.plugins.tasks.backup.live import archived, archiving, cli
+from trimaran.client import open_node_blocking
 from trimaran.hooks.loader import Plugins
 from trimaran.runtime.base.config import NodeConfig
 from trimaran_backup.recovery import Target, recover
-from trimaran_client import open_node_blocking
 from trimaran_tools.catch_up import CatchUpDirectory, Change
 
 pytestmark = pytest.mark.long

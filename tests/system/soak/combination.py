@@ -15,8 +15,8 @@ from tests.system.cluster.client import Credentials
 from tests.system.cluster.harness import Cluster, cluster_of
 from tests.system.cluster.history import eventually
 from trimaran.api import messages as pb
-from trimaran_encrypted.cipher import KEY_BYTES, Key
-from trimaran_encrypted.key_file import KeyFile, write_key_file
+from trimaran_cipher.cipher import KEY_BYTES, Key
+from trimaran_cipher.key_file import KeyFile, write_key_file
 from trimaran_nacl.keys import make_key, url_of
 from trimaran_testing.sim.plan import make_plan
 from trimaran_testing.sim.plan_types import SHARED_LOG, Features, RunSettings

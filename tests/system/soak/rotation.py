@@ -9,7 +9,7 @@ from pathlib import Path
 
 from tests.servers import child_environment
 from tests.system.cluster.harness import wait_for
-from trimaran_encrypted.key_file import read_key_file
+from trimaran_cipher.key_file import read_key_file
 
 _WITHIN_S = 90.0
 

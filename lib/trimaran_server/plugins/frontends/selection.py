@@ -9,7 +9,7 @@ from typing import Any, Final, NamedTuple
 
 from trimaran.hooks.frontend import FrontendPlugin
 from trimaran.hooks.loader import Plugins
-from trimaran.node import ConfigError, NodeConfig
+from trimaran.runtime.base.config import ConfigError, NodeConfig
 
 _LISTEN_URLS: Final = "listen_urls"
 _URL: Final = re.compile(r"[a-z][a-z0-9+.-]*://\S+")

@@ -11,7 +11,8 @@ from typing import Any, TypeVar
 
 import trimaran
 from tests.plugins.client.ends import SOON_S, End
-from trimaran_client import BlockingClient, open_node_blocking
+from trimaran.client import open_node_blocking
+from trimaran_client import BlockingClient
 
 T = TypeVar("T")
 

@@ -235,7 +235,7 @@ def test_every_recipe_function_has_a_blocking_counterpart(function: Any) -> None
 def test_blocking_client_takes_the_same_options() -> None:
     given = inspect.signature(trimaran_client.connect_blocking).parameters
     assert list(given) == list(inspect.signature(connect).parameters)
-    blocking = list(inspect.signature(trimaran_client.open_node_blocking).parameters)
+    blocking = list(inspect.signature(trimaran.client.open_node_blocking).parameters)
     assert blocking == list(inspect.signature(open_node_asyncio).parameters)
     blocking.remove("open_timeout_s")  # trio has cancel scopes for that
     assert blocking == list(inspect.signature(open_node).parameters)

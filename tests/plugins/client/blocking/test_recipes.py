@@ -11,7 +11,9 @@ import pytest
 
 from tests.plugins.client.blocking.ends import BlockingEnd, in_thread, until
 from tests.plugins.client.ends import SOON_S, End
-from trimaran_client import Key, Put, open_node_blocking
+from trimaran.client import open_node_blocking
+from trimaran.recipes import snapshot_status
+from trimaran_client import Key, Put
 from trimaran_client.blocking.prefix_recipes import (
     BlockingCache,
     BlockingCopy,
@@ -31,7 +33,7 @@ from trimaran_client.blocking.recipes import (
 from trimaran_client.blocking.sessions import BlockingRWMutex
 from trimaran_client.locks.mutex import LockLost
 from trimaran_client.locks.session import SessionLost
-from trimaran_client.recipes import SnapshotProgress, snapshot_status
+from trimaran_client.recipes import SnapshotProgress
 from trimaran_client.recipes.barrier import BarrierHeld
 from trimaran_client.recipes.naming import Added, Deleted, Endpoint
 from trimaran_client.recipes.transactional import TooManyConflicts

@@ -8,11 +8,7 @@ from typing import Any
 
 import trio
 
-from trimaran_client import (
-    EmbeddedNode,
-    NodeSettings,
-    open_node,
-)
+from trimaran.client import EmbeddedNode, NodeSettings, open_node
 
 
 def settings(folder: Path, **more: Any) -> NodeSettings:

@@ -5,8 +5,8 @@ from itertools import pairwise
 import pytest
 import trio
 
-from trimaran_encrypted.cipher import KEY_BYTES, Key
-from trimaran_encrypted.key_file import KeyFile, write_key_file
+from trimaran_cipher.cipher import KEY_BYTES, Key
+from trimaran_cipher.key_file import KeyFile, write_key_file
 from trimaran_testing.cluster import open_cluster
 from trimaran_testing.recording import KeptLog
 

@@ -16,25 +16,11 @@ import trio
 import trimaran
 from tests.plugins.client.embedded.nodes import run, settings
 from trimaran.api import errors
+from trimaran.client import EmbeddedNode, open_node, open_node_blocking
 from trimaran.hooks.loader import Plugins
 from trimaran.hooks.storage import StoragePlugin
 from trimaran.runtime.base.config import ConfigError
-from trimaran_client import (
-    JSON,
-    TEXT,
-    Client,
-    Delete,
-    EmbeddedNode,
-    Get,
-    Key,
-    KeyValue,
-    Put,
-    PutResult,
-    RangePage,
-    Txn,
-    open_node,
-    open_node_blocking,
-)
+from trimaran_client import JSON, TEXT, Client, Delete, Get, Key, KeyValue, Put, PutResult, RangePage, Txn
 
 #: Large enough to be written in another thread: a shorter write ends before a test can see it in flight.
 LONG = b"v" * 300_000

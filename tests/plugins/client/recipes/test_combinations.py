@@ -6,8 +6,8 @@ import trimaran
 from tests.plugins.order.server import one_postgres
 from tests.plugins.tasks.running import under_trio
 from trimaran import Put, errors, recipes
-from trimaran_encrypted.cipher import KEY_BYTES, Key
-from trimaran_encrypted.key_file import KeyFile, write_key_file
+from trimaran_cipher.cipher import KEY_BYTES, Key
+from trimaran_cipher.key_file import KeyFile, write_key_file
 from trimaran_testing.cluster import open_cluster
 
 JOB = b"the payload of a confidential job"

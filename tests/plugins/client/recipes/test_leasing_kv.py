@@ -20,7 +20,8 @@ from tests.plugins.client.ends import SOON_S, End
 from tests.plugins.client.recipes.several import SHORTEST_TTL_S, clients
 from trimaran.api import errors
 from trimaran.api.errors import ApiError
-from trimaran_client import Backend, Client, Delete, Get, Key, KeyValue, Put, RangePage, Txn, TxnResult, open_node
+from trimaran.client import open_node
+from trimaran_client import Backend, Client, Delete, Get, Key, KeyValue, Put, RangePage, Txn, TxnResult
 from trimaran_client.backend import View, WatchStream
 from trimaran_client.recipes.leasing_kv import LeasingClient, leasing
 from trimaran_client.recipes.leasing_session import REVOKE

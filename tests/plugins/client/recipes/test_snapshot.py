@@ -21,17 +21,12 @@ from tests.plugins.client.ends import SOON_S, End
 from tests.system.durability.etcd_files import etcdctl_status
 from trimaran.api import errors
 from trimaran.api import messages as pb
+from trimaran.client import open_node
 from trimaran.disk import fsync
-from trimaran_client import Client, open_node
+from trimaran.recipes import RestoreError, restore_snapshot, snapshot_status
+from trimaran_client import Client
 from trimaran_client.backend import CallOptions, ResponseStream
-from trimaran_client.recipes import (
-    RestoreError,
-    SnapshotIncomplete,
-    SnapshotProgress,
-    restore_snapshot,
-    save_snapshot,
-    snapshot_status,
-)
+from trimaran_client.recipes import SnapshotIncomplete, SnapshotProgress, save_snapshot
 from trimaran_client.recipes import snapshot as recipe
 from trimaran_support.key_report import STATUS_PATH, KeyReport
 

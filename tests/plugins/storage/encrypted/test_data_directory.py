@@ -15,7 +15,7 @@ from trimaran.disk import paced
 from trimaran.hooks.loader import PluginError
 from trimaran.hooks.storage import StorageCorruptError, StorageError, StorageForeignError
 from trimaran.runtime.storage import wrappers
-from trimaran_encrypted.key_file import read_key_file
+from trimaran_cipher.key_file import read_key_file
 from trimaran_testing.cluster import open_cluster
 from trimaran_tools.restore import run_restore
 

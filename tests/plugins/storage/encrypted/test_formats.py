@@ -12,11 +12,11 @@ from nacl import bindings
 from tests.plugins.storage.encrypted.keys import activate_new_key, add_key, cli
 from trimaran.disk.datadir import open_data_dir
 from trimaran.hooks.storage import StorageCorruptError, StorageError
+from trimaran_cipher.cipher import OVERHEAD_BYTES, new_key
+from trimaran_cipher.files import BLOCK_BYTES, MAGIC, StreamEncoder, encrypt_temporary_file, open_stream
+from trimaran_cipher.key_file import KeyFileError, read_key_file
 from trimaran_cli.encryption import add_key as add_key_command
 from trimaran_encrypted import Keyring
-from trimaran_encrypted.cipher import OVERHEAD_BYTES, new_key
-from trimaran_encrypted.files import BLOCK_BYTES, MAGIC, StreamEncoder, encrypt_temporary_file, open_stream
-from trimaran_encrypted.key_file import KeyFileError, read_key_file
 from trimaran_testing.recording import KeptLog
 
 

@@ -11,7 +11,7 @@ import trimaran
 from tests.plugins.order.server import postgres_programs
 from tests.plugins.storage.encrypted.keys import SECRET, add_key, cli, encrypted, flags
 from trimaran.hooks.order import SharedLogError
-from trimaran_encrypted.key_file import read_key_file
+from trimaran_cipher.key_file import read_key_file
 
 pytestmark = pytest.mark.long
 

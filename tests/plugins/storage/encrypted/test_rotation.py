@@ -15,8 +15,8 @@ from tests.plugins.storage.encrypted.keys import SECRET, activate_new_key, add_k
 from tests.servers import REPOSITORY, child_environment, free_port
 from tests.system.cluster.harness import wait_for
 from trimaran.hooks.storage import StorageForeignError
+from trimaran_cipher.key_file import KeyFileError, read_key_file, retired_path
 from trimaran_encrypted import Keyring
-from trimaran_encrypted.key_file import KeyFileError, read_key_file, retired_path
 from trimaran_encrypted.shared_use import SharedKeyUse
 from trimaran_testing.recording import KeptLog
 

@@ -10,9 +10,9 @@ from structlog.testing import capture_logs
 
 from tests.plugins.transport.certificates import write_pair
 from tests.servers import free_port
+from trimaran.client import open_node_blocking
 from trimaran.hooks.loader import Plugins
 from trimaran_cli import main
-from trimaran_client import open_node_blocking
 from trimaran_settings.keywords import resolve
 from trimaran_settings.selection import check_options
 

@@ -9,12 +9,12 @@ from urllib.request import urlopen
 from click.testing import CliRunner
 
 from tests.system.cluster.harness import wait_for
+from trimaran.client import open_node_blocking
 from trimaran_backup.catalog import catalogs
 from trimaran_backup.errors import ArchiveError
 from trimaran_backup.names import FileKind
 from trimaran_backup.urls import open_destination
 from trimaran_cli import main
-from trimaran_client import open_node_blocking
 
 
 def archiving(data_dir, url, **settings):

@@ -24,6 +24,7 @@ from tests.plugins.tasks.backup.live import (
 from tests.system.cluster.harness import wait_for
 from trimaran import StartupError, connect, errors
 from trimaran.api import messages as pb
+from trimaran.client import open_node_blocking
 from trimaran.hooks.tasks import TaskPlugin
 from trimaran_backup import directory
 from trimaran_backup.changes import Changes
@@ -31,7 +32,7 @@ from trimaran_backup.errors import ArchiveError
 from trimaran_backup.files import read_note
 from trimaran_backup.names import AGES
 from trimaran_backup.run import request
-from trimaran_client import Permission, open_node_blocking
+from trimaran_client import Permission
 from trimaran_server.services.maintenance import journal, recent_entries
 from trimaran_support.journal import READ_PATH, SNAPSHOT_PATH, Point, Query
 from trimaran_support.times import format_time

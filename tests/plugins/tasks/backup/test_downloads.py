@@ -11,9 +11,9 @@ from trimaran_backup.errors import ArchiveError, UnusableError
 from trimaran_backup.files import open_file, write_file
 from trimaran_backup.inspection import Inspector
 from trimaran_backup.names import ArchiveFile, FileKind
+from trimaran_cipher.cipher import new_key
+from trimaran_cipher.key_file import KeyFile, write_key_file
 from trimaran_encrypted import Keyring
-from trimaran_encrypted.cipher import new_key
-from trimaran_encrypted.key_file import KeyFile, write_key_file
 from trimaran_support.journal import Point
 from trimaran_testing.recording import KeptLog
 

@@ -28,6 +28,7 @@ from tests.plugins.tasks.backup.live import (
 from tests.servers import free_port
 from tests.system.cluster.harness import wait_for
 from trimaran.api.messages import PutRequest
+from trimaran.client import open_node, open_node_blocking
 from trimaran.runtime.base.host import TrioHost
 from trimaran_backup import deadlines, directory, urls
 from trimaran_backup.ages import Ages
@@ -36,7 +37,6 @@ from trimaran_backup.clocks import Doubt, merged
 from trimaran_backup.errors import ArchiveError, ForbiddenError
 from trimaran_backup.files import read_head, read_note, write_file, write_note
 from trimaran_backup.names import AGES, FileKind
-from trimaran_client import open_node, open_node_blocking
 
 DAY_S = 86400
 

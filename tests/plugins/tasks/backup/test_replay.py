@@ -15,9 +15,9 @@ from trimaran.state.expiring_entry import expiring_head
 from trimaran_backup.catalog import Catalog, Target
 from trimaran_backup.errors import ArchiveError
 from trimaran_backup.names import FileKind
+from trimaran_cipher.cipher import new_key
+from trimaran_cipher.key_file import KeyFile, write_key_file
 from trimaran_encrypted import Keyring
-from trimaran_encrypted.cipher import new_key
-from trimaran_encrypted.key_file import KeyFile, write_key_file
 
 
 def random_archive(path, chance):

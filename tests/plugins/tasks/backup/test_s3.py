@@ -23,13 +23,13 @@ from tests.plugins.tasks.backup.live import (
 )
 from tests.system.cluster.harness import wait_for
 from trimaran import ConfigError, StorageError, StoreConflictError, open_store_blocking
+from trimaran.client import open_node_blocking
 from trimaran_backup import pacing, reviews
 from trimaran_backup import s3 as s3_destination
 from trimaran_backup.destination import listing
 from trimaran_backup.errors import ArchiveError
 from trimaran_backup.ranges import Target
 from trimaran_backup.urls import open_destination
-from trimaran_client import open_node_blocking
 from trimaran_support.s3 import new_client
 
 pytestmark = pytest.mark.long

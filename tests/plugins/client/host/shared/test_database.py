@@ -14,8 +14,8 @@ from tests.plugins.client.host.shared.hosts import has_host, holding, hosts, unt
 from tests.plugins.order.server import one_postgres
 from tests.servers import require_tool
 from trimaran import ConfigError, errors, open_store, open_store_blocking
-from trimaran_encrypted.cipher import new_key
-from trimaran_encrypted.key_file import KeyFile, write_key_file
+from trimaran_cipher.cipher import new_key
+from trimaran_cipher.key_file import KeyFile, write_key_file
 
 pytestmark = pytest.mark.long
 

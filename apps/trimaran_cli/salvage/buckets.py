@@ -17,7 +17,7 @@ from trimaran.state import alarms, auth, leases, membership, meta, times
 from trimaran.state.checksum_summary import Summary
 from trimaran.state.cluster_version import VERSION_KEY, decode_version, encode_version, objection
 from trimaran.state.version import VERSIONS, Version
-from trimaran_tools.salvage.report import DAMAGE, Report, SalvageError
+from trimaran_cli.salvage.report import DAMAGE, Report, SalvageError
 
 AUTH_BUCKETS: Final = (auth.BUCKET, auth.USERS_BUCKET, auth.ROLES_BUCKET)
 #: The TTL of a lease whose own is lost: long enough for an operator to read the report.

@@ -20,14 +20,14 @@ from trimaran.hooks.wrapper import ForwardingLog
 from trimaran.order import Entry, EntryKind, HardState
 from trimaran.runtime.storage.wrappers import Wrappers
 from trimaran.state.entry import decode_entry
+from trimaran_cli.salvage.files import UNREADABLE
+from trimaran_cli.salvage.lmdb_file import open_rows
+from trimaran_cli.salvage.report import DAMAGE, Report
 from trimaran_segments import format as segment
 from trimaran_segments.tail import BLOCK_BYTES
 from trimaran_sqlite.database import ReadOnlyDatabase
 from trimaran_sqlite.schema import LOG
 from trimaran_support.log_seal import UNSEALED_BYTES, LogSeal, entry_checksum
-from trimaran_tools.salvage.files import UNREADABLE
-from trimaran_tools.salvage.lmdb_file import open_rows
-from trimaran_tools.salvage.report import DAMAGE, Report
 
 #: The checksum, size and sequence number of a record in a segment.
 _RECORD: Final = Struct("<IIQ")

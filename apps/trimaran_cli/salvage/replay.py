@@ -21,7 +21,7 @@ from trimaran.state.entry import Kind, decode_entry, decode_leader_only
 from trimaran.state.expiring_entry import ExpiringEntry
 from trimaran.state.lease_condition import decode_conditional
 from trimaran.state.version import Version
-from trimaran_tools.salvage.stores import PART_BYTES, PART_RECORDS
+from trimaran_cli.salvage.stores import PART_BYTES, PART_RECORDS
 from trimaran_tools.stored_state import Replay
 
 _AUTH_KINDS: Final = range(64, 128)

@@ -25,15 +25,15 @@ from trimaran.runtime.base.config import AUTH_PASSWORDS, NodeConfig
 from trimaran.runtime.base.system import SYSTEM
 from trimaran.runtime.storage.stores import storage_options, storage_plugins
 from trimaran.runtime.storage.wrappers import Wrappers, open_wrappers
+from trimaran_cli.salvage.access import AccessChoice
+from trimaran_cli.salvage.files import FORMAT_ADVICE, check_source, copy_directory, locked
+from trimaran_cli.salvage.history import stored_records
+from trimaran_cli.salvage.log import read_log
+from trimaran_cli.salvage.report import Report, SalvageError
+from trimaran_cli.salvage.rescue import Rescue
+from trimaran_cli.salvage.stores import open_damaged, open_scratch
 from trimaran_tools.restore import LeftoverError, ReadState, Restored, StateSource, restore_state
 from trimaran_tools.revision_bump import compacted_at, read_bumped
-from trimaran_tools.salvage.access import AccessChoice
-from trimaran_tools.salvage.files import FORMAT_ADVICE, check_source, copy_directory, locked
-from trimaran_tools.salvage.history import stored_records
-from trimaran_tools.salvage.log import read_log
-from trimaran_tools.salvage.report import Report, SalvageError
-from trimaran_tools.salvage.rescue import Rescue
-from trimaran_tools.salvage.stores import open_damaged, open_scratch
 from trimaran_tools.snapshot_file import Pairs
 from trimaran_tools.stored_state import ReplayError
 

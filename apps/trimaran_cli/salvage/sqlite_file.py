@@ -14,8 +14,8 @@ from pathlib import Path
 from typing import Final
 
 from trimaran.mvcc.revision import Revision
+from trimaran_cli.salvage.report import DAMAGE
 from trimaran_sqlite.schema import STATE, SUB_BITS, SUB_MAX
-from trimaran_tools.salvage.report import DAMAGE
 
 PAGE_SIZE: Final = slice(16, 18)
 OLDER_PAGE_BYTES: Final = 4096

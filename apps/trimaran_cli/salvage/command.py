@@ -19,6 +19,9 @@ from trimaran_cli.ctl.gotext import quote
 from trimaran_cli.ctl.printer_keys import counted, printable
 from trimaran_cli.deployment.remedies import after_salvage
 from trimaran_cli.offline import OfflineCommand
+from trimaran_cli.salvage.report import Report, SalvageError
+from trimaran_cli.salvage.run import DEFAULT_BUMP, Salvaged
+from trimaran_cli.salvage.run import salvage as run_salvage
 from trimaran_cli.settings import members_file, setting_flag, warn_of_unused_member_settings
 from trimaran_cli.storage_flags import data_flags
 from trimaran_cli.values import Parsed, Urls, UserFile, UserPath
@@ -26,9 +29,6 @@ from trimaran_settings.build import by_scheme
 from trimaran_settings.model import SETTINGS
 from trimaran_settings.plugin_options import with_option_flags
 from trimaran_support.text import NotTextError, text_of
-from trimaran_tools.salvage.report import Report, SalvageError
-from trimaran_tools.salvage.run import DEFAULT_BUMP, Salvaged
-from trimaran_tools.salvage.run import salvage as run_salvage
 from trimaran_tools.snapshot_file import RestoreError
 
 #: The exit code if the new directory was written, but something current is lost or doubtful.

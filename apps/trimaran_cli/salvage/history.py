@@ -16,10 +16,10 @@ from trimaran.hooks.storage import StateStore
 from trimaran.mvcc.batch import WriteBatch
 from trimaran.mvcc.pending import Pending
 from trimaran.mvcc.revision import Revision, in_parts
-from trimaran_tools.salvage.checksums import Expected
-from trimaran_tools.salvage.records import Missing, write_records
-from trimaran_tools.salvage.report import Position, Report
-from trimaran_tools.salvage.stores import PART_BYTES, PART_RECORDS
+from trimaran_cli.salvage.checksums import Expected
+from trimaran_cli.salvage.records import Missing, write_records
+from trimaran_cli.salvage.report import Position, Report
+from trimaran_cli.salvage.stores import PART_BYTES, PART_RECORDS
 
 #: A guess matches a 32-bit checksum by chance once in four billion, so this also bounds the risk of a wrong key.
 _GUESSES_MAX: Final = 1_000_000

@@ -17,8 +17,8 @@ from trimaran.mvcc.checksums import Block, fields_checksum, unseal
 from trimaran.mvcc.errors import ChecksumError
 from trimaran.mvcc.revision import Revision
 from trimaran.state.checksum_summary import BUCKET, KEY, Summary
-from trimaran_tools.salvage.report import DAMAGE, Position, Report
-from trimaran_tools.salvage.stores import DamagedState
+from trimaran_cli.salvage.report import DAMAGE, Position, Report
+from trimaran_cli.salvage.stores import DamagedState
 
 _POSITION: Final = Struct(">QI")
 #: Each term of the sum over the records includes this.

@@ -14,8 +14,8 @@ from pathlib import Path
 
 from trimaran.hooks.log import Logger, QuietLog
 from trimaran.hooks.storage import StorageCorruptError, StorageError, StorageForeignError, StorageUnrecognizedError
-from trimaran_encrypted.cipher import HEADER_BYTES, Key, key_id_of
-from trimaran_encrypted.key_file import KeyFile, KeyFileError, read_key_file, retired_path
+from trimaran_cipher.cipher import HEADER_BYTES, Key, key_id_of
+from trimaran_cipher.key_file import KeyFile, KeyFileError, read_key_file, retired_path
 from trimaran_support.key_files import exposure
 
 

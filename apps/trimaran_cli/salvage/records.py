@@ -16,10 +16,10 @@ from trimaran.api.wire import decode_kv, encode_tombstone, record_fields
 from trimaran.hooks.storage import StateStore, index_records
 from trimaran.mvcc.batch import WriteBatch
 from trimaran.mvcc.revision import Revision, in_parts
+from trimaran_cli.salvage.checksums import Checksums, Expected, term_of, wire_checksum
+from trimaran_cli.salvage.report import DAMAGE, Position, Report
+from trimaran_cli.salvage.stores import PART_BYTES, PART_RECORDS, DamagedState
 from trimaran_sqlite.schema import MAIN_MAX, SUB_BITS, SUB_MAX
-from trimaran_tools.salvage.checksums import Checksums, Expected, term_of, wire_checksum
-from trimaran_tools.salvage.report import DAMAGE, Position, Report
-from trimaran_tools.salvage.stores import PART_BYTES, PART_RECORDS, DamagedState
 
 _END: Final = (MAIN_MAX + 1) << SUB_BITS
 #: Records per read; few, because each may have megabytes.

@@ -15,7 +15,7 @@ from typing import Final
 
 from trimaran.disk.datadir import LOCK, LOG_LINK, check_no_etcd, in_use, is_used
 from trimaran.flock import try_lock
-from trimaran_tools.salvage.report import Report, SalvageError
+from trimaran_cli.salvage.report import Report, SalvageError
 
 #: Not zeros, which would pass for the end of a log.
 UNREADABLE: Final = b"\xff"

@@ -18,11 +18,11 @@ from trimaran.node import NodeConfig
 from trimaran.runtime.storage.checked_state import CheckedState
 from trimaran.runtime.storage.stores import open_directory
 from trimaran.runtime.storage.wrappers import open_wrappers
+from trimaran_cli.salvage.files import copy_directory, locked
+from trimaran_cli.salvage.report import SalvageError
+from trimaran_cli.salvage.stores import open_scratch
 from trimaran_support.temporary import temporary_folder
 from trimaran_tools.restore import ReadState
-from trimaran_tools.salvage.files import copy_directory, locked
-from trimaran_tools.salvage.report import SalvageError
-from trimaran_tools.salvage.stores import open_scratch
 from trimaran_tools.snapshot_file import Pairs, RestoreError
 from trimaran_tools.stored_state import Replay, ReplayError, member_count
 

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from trimaran.hooks.storage import StorageError
-from trimaran_encrypted.cipher import Key
+from trimaran_cipher.cipher import Key
 from trimaran_support.key_files import write_private
 from trimaran_support.text import NotTextError, text_of
 

@@ -17,16 +17,16 @@ from trimaran.mvcc.store import FINISHED_COMPACT_KEY, SCHEDULED_COMPACT_KEY
 from trimaran.order import Entry
 from trimaran.state import alarms, leases, membership, meta
 from trimaran.state.cluster_version import VERSION_KEY, encode_version
-from trimaran_tools.salvage import access
-from trimaran_tools.salvage.access import AccessChoice
-from trimaran_tools.salvage.buckets import AUTH_BUCKETS, kept_leases, read_buckets, trusted_pairs
-from trimaran_tools.salvage.checksums import Checksums
-from trimaran_tools.salvage.history import History, drop_records, live_positions
-from trimaran_tools.salvage.log import FoundLog
-from trimaran_tools.salvage.records import RecordCopy
-from trimaran_tools.salvage.replay import Touched, apply_entries, first_version, may_put, touched_by
-from trimaran_tools.salvage.report import Report, SalvageError
-from trimaran_tools.salvage.stores import DamagedState
+from trimaran_cli.salvage import access
+from trimaran_cli.salvage.access import AccessChoice
+from trimaran_cli.salvage.buckets import AUTH_BUCKETS, kept_leases, read_buckets, trusted_pairs
+from trimaran_cli.salvage.checksums import Checksums
+from trimaran_cli.salvage.history import History, drop_records, live_positions
+from trimaran_cli.salvage.log import FoundLog
+from trimaran_cli.salvage.records import RecordCopy
+from trimaran_cli.salvage.replay import Touched, apply_entries, first_version, may_put, touched_by
+from trimaran_cli.salvage.report import Report, SalvageError
+from trimaran_cli.salvage.stores import DamagedState
 
 
 class Rescue:

@@ -29,11 +29,11 @@ from trimaran.mvcc.revision import Revision, in_parts
 from trimaran.runtime.storage.stores import StoreCollectors
 from trimaran.runtime.storage.wrappers import Wrappers
 from trimaran.state import meta
+from trimaran_cli.salvage.lmdb_file import LmdbRows, open_rows
+from trimaran_cli.salvage.report import DAMAGE, Position, Report, SalvageError
+from trimaran_cli.salvage.sqlite_file import FREE_LIST, OLDER_PAGE_BYTES, PAGE_SIZE, leaf_records
 from trimaran_sqlite.schema import MAIN_MAX, STATE, SUB_MAX
 from trimaran_sqlite.state import SqliteState
-from trimaran_tools.salvage.lmdb_file import LmdbRows, open_rows
-from trimaran_tools.salvage.report import DAMAGE, Position, Report, SalvageError
-from trimaran_tools.salvage.sqlite_file import FREE_LIST, OLDER_PAGE_BYTES, PAGE_SIZE, leaf_records
 
 PART_RECORDS: Final = 1_000
 PART_BYTES: Final = 4 << 20

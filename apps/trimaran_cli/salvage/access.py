@@ -17,8 +17,8 @@ from trimaran.mvcc.batch import WriteBatch
 from trimaran.state import auth
 from trimaran.state.auth import ROOT, AuthState
 from trimaran.state.entry import Kind
-from trimaran_tools.salvage.buckets import AUTH_BUCKETS, Buckets
-from trimaran_tools.salvage.report import DAMAGE, Report, SalvageError
+from trimaran_cli.salvage.buckets import AUTH_BUCKETS, Buckets
+from trimaran_cli.salvage.report import DAMAGE, Report, SalvageError
 
 #: Added to the auth revision when the users are replaced, so that it is above that of every old token.
 _REVISION_BUMP: Final = 1 << 32
