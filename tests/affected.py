@@ -81,7 +81,8 @@ def parts_with(names):
             line.partition("::")[0] for line in (TESTS / list_name).read_text().splitlines() if line.startswith("tests")
         ]
         if any(
-            file.startswith(tuple(listed)) or (part == "macos" and file.startswith("tests/plugins/")) for file in files
+            file.startswith(tuple(listed)) or (part == "macos" and file.startswith(("tests/plugins/", "tests/lib/")))
+            for file in files
         ):
             parts.add(part)
     return parts

@@ -19,7 +19,8 @@ CHEAP_S = 2.0
 #: A file that costs more is divided among several shards, so that each landing gets some of its seeds or faults.
 PIECE_S = 40.0
 
-_KERNEL = "tests/kernel/"
+#: The README's command runs the short tests in these folders.
+_IN_README = ("tests/kernel/", "tests/lib/server/")
 _RELEASED = "tests/compatibility/released/"
 #: It checks that a run uses the intended build, so it is needed on both.
 _BUILD = "tests/project/test_build.py"
@@ -77,7 +78,7 @@ class Rotation:
         rotating = {
             file: cost.total_s - cost.promised_s
             for file, cost in costs.items()
-            if file.startswith(_KERNEL) or not self._is_always(file)
+            if file.startswith(_IN_README) or not self._is_always(file)
         }
         for file in sorted(rotating, key=lambda file: (-rotating[file], file)):
             pieces = max(1, min(math.ceil(rotating[file] / PIECE_S), costs[file].other_cases))
@@ -88,7 +89,7 @@ class Rotation:
     def parts(self, file, cases, promised_names):
         """The part of each case. `cases` must be all those of the file, in the order of their collection."""
         promised, is_always = promised_cases(cases, promised_names), self._is_always(file)
-        is_in_readme = file.startswith(_KERNEL) and file in self._costs
+        is_in_readme = file.startswith(_IN_README) and file in self._costs
         rotating = defaultdict(list)
         for index, case in enumerate(cases):
             if index not in promised and (not is_always or (is_in_readme and not case.is_long)):

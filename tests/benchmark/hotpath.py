@@ -13,8 +13,8 @@ from typing import Any, TypeVar
 from google.protobuf.message import Message
 
 from tests.kernel.member.auth_fakes import Guarded
-from tests.kernel.member.pipeline.gated import install
 from tests.kernel.member.plain import PlainMember
+from tests.lib.server.pipeline.gated import install
 from tests.plugins.frontend.etcd.peer import HELLO, FakeLog, Peer, message
 from trimaran.api import messages as pb
 from trimaran.raft import HardState, SnapshotMeta

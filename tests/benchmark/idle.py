@@ -9,7 +9,7 @@ from pathlib import Path
 
 import click
 
-from tests.plugins.client.host.shared.hosts import hosts
+from tests.apps.host.shared.hosts import hosts
 from tests.servers import child_environment
 
 _SCRIPT = "import sys, trimaran\nwith trimaran.{} as store: store.increment('n'); print('ready'); sys.stdin.read()"

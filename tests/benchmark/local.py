@@ -11,8 +11,8 @@ from pathlib import Path
 
 import click
 
+from tests.apps.host.shared.hosts import until
 from tests.benchmark.local_stores import STORES
-from tests.plugins.client.host.shared.hosts import until
 from tests.servers import REPOSITORY, child_environment
 
 _SERVE = "-m trimaran serve --listen-client-urls unix://socket --listen-peer-urls unix://peer --log-outputs stdout"

@@ -17,7 +17,7 @@ from tempfile import TemporaryDirectory
 import click
 
 import trimaran
-from tests.plugins.commands.s3_server import BUCKET, environment, seaweedfs
+from tests.apps.cli.s3_server import BUCKET, environment, seaweedfs
 from tests.plugins.tasks.backup.live import archived
 from trimaran_backup.destination import listing
 from trimaran_backup.names import ArchiveFile, FileKind

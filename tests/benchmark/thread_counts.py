@@ -8,8 +8,8 @@ import trio
 import trio.testing
 
 import trimaran
+from tests.apps.host.shared.hosts import until
 from tests.benchmark import locks
-from tests.plugins.client.host.shared.hosts import until
 from trimaran_client.locks import spare_leases
 
 _CALLS = {

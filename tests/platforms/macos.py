@@ -15,7 +15,7 @@ OPEN_FILES = 256
 #: The length of a resolved $TMPDIR, which is below /private/var/folders.
 TMPDIR_BYTES = 56
 WORKERS = ["-n", "3", "--dist", "loadfile"]
-RUNS = [[*WORKERS, "@tests/quick.txt"], [*WORKERS, "-p", "tests.platforms.macos", "tests/plugins"]]
+RUNS = [[*WORKERS, "@tests/quick.txt"], [*WORKERS, "-p", "tests.platforms.macos", "tests/plugins", "tests/lib"]]
 
 
 def pytest_collection_modifyitems(items):

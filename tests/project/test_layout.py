@@ -1,8 +1,6 @@
 """tests/ mirrors the source."""
 
-from itertools import groupby
-
-from tests.build import REPOSITORY
+from tests.build import PACKAGES, REPOSITORY, SOURCE_FOLDERS
 
 TESTS = REPOSITORY / "tests"
 
@@ -12,20 +10,20 @@ def folders_with_tests(root):
 
 
 def mirrored_packages():
-    """The folder in tests/ for each package and its parent: `kernel/raft`, `plugins/frontend/etcd`, `plugins/client/undo`."""
-    for path in [*REPOSITORY.glob("kernel/**/__init__.py"), *REPOSITORY.glob("plugins/**/__init__.py")]:
-        names = [part.removeprefix("trimaran_") for part in path.relative_to(REPOSITORY).parent.parts]
-        parts = [name for name, _ in groupby(names) if name != "trimaran"]
+    """The folder in tests/ for each package and its parent: `kernel/raft`, `plugins/frontend/etcd`, `lib/client/undo`."""
+    for path in [path for package in PACKAGES.values() for path in package.rglob("__init__.py")]:
+        names = path.relative_to(REPOSITORY).parent.parts
+        parts = [name.removeprefix("trimaran_") for name in names if name != "trimaran"]
         yield from ("/".join(parts), "/".join(parts[:-1]))
 
 
 def test_every_test_is_in_one_of_the_top_folders():
     tops = {folder.partition("/")[0] for folder in folders_with_tests(TESTS)}
-    assert tops == {"kernel", "plugins", "system", "compatibility", "project", "benchmark", "platforms"}
+    assert tops == {*SOURCE_FOLDERS, "system", "compatibility", "project", "benchmark", "platforms"}
 
 
-def test_folders_of_kernel_and_plugin_tests_are_named_after_packages():
-    folders = folders_with_tests(TESTS / "kernel") | folders_with_tests(TESTS / "plugins")
+def test_folders_of_source_tests_are_named_after_packages():
+    folders = {folder for top in SOURCE_FOLDERS for folder in folders_with_tests(TESTS / top)}
     assert not folders - set(mirrored_packages())
 
 

@@ -74,7 +74,7 @@ def test_readme_has_the_short_tests_of_the_kernel():
 
 
 def test_simulator_seeds_are_divided_among_the_shards(suite):
-    seeds = within(suite, "tests/plugins/testing/sim/test_run.py::test_cluster_under_faults_has_no_violations")
+    seeds = within(suite, "tests/apps/testing/sim/test_run.py::test_cluster_under_faults_has_no_violations")
     counts = Counter(test.part for test in seeds)
     assert len(seeds) >= 100
     assert max(counts.values()) <= 25

@@ -7,7 +7,7 @@ new host that replaces the running one in order to change the terms. For example
 quota. They use the old host at first, and start a successor when the last old worker has left. The old terms are then
 *superseded*.
 
-Invariants, which tests/plugins/client/host/shared/test_interleavings.py checks:
+Invariants, which tests/apps/host/shared/test_interleavings.py checks:
 - There is at most one host.
 - No program joins a background host that has no other client. Such a host is either exiting, or was started for a
   command such as `trimaran get` and lacks the program's settings. The program waits for it to exit, and starts another.

@@ -5,7 +5,7 @@ are left out here (Compact, Alarm, MoveLeader, MemberList, leases without a user
 previous values in transactions: CVE-2026-33413, CVE-2026-33343). So are the faults of 3.4: it panics at a grant without
 a permission, lets a user who may read one key watch all keys from there on, shows the role root as it was granted and
 not as it works, and has no gRPC code for a refusal of Maintenance.
-tests/kernel/member/test_auth_table.py, tests/kernel/member/test_auth.py and tests/kernel/state/test_auth.py test those.
+tests/lib/server/services/test_auth_table.py, tests/lib/server/services/test_auth.py and tests/kernel/state/test_auth.py test those.
 """
 
 from __future__ import annotations

@@ -4,7 +4,7 @@ import sys
 from pathlib import Path
 
 import trimaran
-from tests.plugins.support.ordered import on_lmdb
+from tests.lib.support.ordered import on_lmdb
 
 SAMPLE = "ordered"
 #: A role's name is a key of the library, whereas the store's own keys are values there.

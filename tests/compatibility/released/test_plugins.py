@@ -8,16 +8,16 @@ from unittest import SkipTest
 
 import pytest
 
+from tests.apps.testing.generated import generated
+from tests.apps.testing.mistakes import run
 from tests.compatibility.released.released_build import released_build
-from tests.plugins.testing.generated import generated
-from tests.plugins.testing.mistakes import run
 from trimaran_cli import scaffold
 
 
 @pytest.fixture(scope="module")
 def templates(tmp_path_factory: pytest.TempPathFactory) -> Path:
     release = released_build(tmp_path_factory.mktemp("release") / "checkout")
-    return release / "plugins/commands/trimaran_cli/templates"
+    return release / "apps/cli/trimaran_cli/templates"
 
 
 @pytest.mark.long

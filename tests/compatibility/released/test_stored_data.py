@@ -8,9 +8,9 @@ import time
 import pytest
 
 import trimaran
+from tests.apps.host.shared.hosts import script, until
 from tests.compatibility.released import closed_store, killed_cluster, ordered_store, owned_store, samples, shared_store
 from tests.compatibility.released.recorded import releases_since, releases_with, unpack
-from tests.plugins.client.host.shared.hosts import script, until
 from tests.plugins.order.server import one_postgres
 from tests.plugins.tasks.backup.live import archived, cli
 from tests.servers import running

@@ -3,7 +3,7 @@
 import pytest
 
 from tests.kernel.member.plain import PlainMember
-from tests.plugins.parts.metrics.scraping import scrape
+from tests.lib.server.metrics.scraping import scrape
 from trimaran.api import errors
 from trimaran.api import messages as pb
 from trimaran.client import open_node_blocking

@@ -2,8 +2,8 @@
 
 import pytest
 
-from tests.kernel.member.pipeline.gated import install
 from tests.kernel.member.plain import PlainCall, PlainMember
+from tests.lib.server.pipeline.gated import install
 from trimaran.api import messages as pb
 from trimaran.api.long_message import PART_BYTES
 from trimaran.hooks.wrapper import ForwardingState

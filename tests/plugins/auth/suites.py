@@ -1,4 +1,4 @@
-"""The contract suites of the auth plugins that tests/plugins/testing also runs with injected defects."""
+"""The contract suites of the auth plugins that tests/apps/testing also runs with injected defects."""
 
 from __future__ import annotations
 

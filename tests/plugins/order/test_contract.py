@@ -13,9 +13,9 @@ from unittest import mock
 
 import pytest
 
+from tests.apps.testing.generated import generated
 from tests.plugins.order.memory import ThreadedLog
 from tests.plugins.order.server import Postgres
-from tests.plugins.testing.generated import generated
 from trimaran.hooks.order import SharedLog, SharedLogOptions
 from trimaran_postgresql import PostgresqlOptions, open_log
 from trimaran_testing import ConsensusContract, SharedLogContract

@@ -8,7 +8,7 @@ from functools import partial
 import pytest
 import trustme
 
-from tests.plugins.commands.s3_server import BUCKET, environment, seaweedfs
+from tests.apps.cli.s3_server import BUCKET, environment, seaweedfs
 from tests.project.deploy.helm import SECURED
 from tests.project.deploy.release import Release
 from tests.project.deploy.secured import enable_auth, run, run_with_tls, tls_secret, write_files

@@ -8,7 +8,7 @@ import sys
 from contextlib import contextmanager
 from pathlib import Path
 
-from tests.plugins.commands.composed import read_until
+from tests.apps.cli.composed import read_until
 from tests.plugins.order.server import USER, postgres_folder, unprivileged
 from tests.project.examples.quickstart import MEMBER_FILE, PAGE, RUN_CLUSTER, SERVE, TO_CLUSTER, serving
 from tests.servers import child_environment, free_ports

@@ -8,7 +8,7 @@ from contextlib import contextmanager, suppress
 
 import httpx
 
-from tests.plugins.client.host.shared.hosts import until
+from tests.apps.host.shared.hosts import until
 from tests.servers import REPOSITORY, child_environment, free_port
 
 EXAMPLES, PAGE = REPOSITORY / "docs/examples", (REPOSITORY / "docs/quickstart.md").read_text()

@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.apps.cli.composed import read_until, shell, started
 from tests.doc_examples import commands
-from tests.plugins.commands.composed import read_until, shell, started
 from tests.servers import REPOSITORY, child_environment, free_ports
 
 pytestmark = pytest.mark.long

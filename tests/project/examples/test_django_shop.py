@@ -6,8 +6,8 @@ import shutil
 import pytest
 
 import trimaran
-from tests.plugins.client.host.shared.hosts import until
-from tests.plugins.commands.composed import shell
+from tests.apps.cli.composed import shell
+from tests.apps.host.shared.hosts import until
 from tests.plugins.order.server import USER, one_postgres
 from tests.project.examples.quickstart import DJANGO_TEST, EXAMPLES, ready, serving
 from tests.servers import REPOSITORY

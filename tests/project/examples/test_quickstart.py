@@ -11,9 +11,9 @@ import httpx
 import pytest
 
 import trimaran
-from tests.plugins.client.host.shared.hosts import has_host, replace_host, until
-from tests.plugins.commands.composed import shell
-from tests.plugins.commands.s3_server import BUCKET, environment, seaweedfs
+from tests.apps.cli.composed import shell
+from tests.apps.cli.s3_server import BUCKET, environment, seaweedfs
+from tests.apps.host.shared.hosts import has_host, replace_host, until
 from tests.project.examples.quickstart import (
     DJANGO_TEST,
     EXAMPLES,

@@ -11,7 +11,7 @@ import httpx
 import pytest
 
 import trimaran
-from tests.plugins.client.host.shared.hosts import has_host, replace_host, until
+from tests.apps.host.shared.hosts import has_host, replace_host, until
 from tests.project.examples.moving import check_output, empty_database, site, to_cluster, variables_of
 from tests.project.examples.quickstart import (
     EXAMPLES,

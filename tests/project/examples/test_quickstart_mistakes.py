@@ -3,7 +3,7 @@
 import pytest
 
 import trimaran
-from tests.plugins.client.host.shared.hosts import until
+from tests.apps.host.shared.hosts import until
 from tests.project.examples.moving import empty_database, site, to_cluster, variables_of
 from tests.project.examples.quickstart import MEMBER_FILE, ON_CLUSTER, ON_POSTGRESQL, PAGE, TO_POSTGRESQL
 from tests.servers import REPOSITORY

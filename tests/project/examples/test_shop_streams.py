@@ -12,8 +12,8 @@ import httpx
 import pytest
 
 import trimaran
-from tests.plugins.client.host.shared.hosts import until
-from tests.plugins.commands.composed import shell
+from tests.apps.cli.composed import shell
+from tests.apps.host.shared.hosts import until
 from tests.plugins.pages.console.browser import running_browser
 from tests.project.examples.quickstart import EXAMPLES, SERVERS, EventSource, every_version, ready, serving
 

@@ -25,15 +25,15 @@ ON_MACHINES = ["docs/three-machines.md", "docs/metrics.md", "docs/upgrading.md",
 #: These need more than a shell, such as an identity provider, so another test runs their examples.
 ELSEWHERE = {
     "access-control.md": "project/examples/test_access_control.py",
-    "cli.md": "plugins/commands/test_pages.py",
-    "configuration.md": "plugins/commands/test_pages.py",
+    "cli.md": "apps/cli/test_pages.py",
+    "configuration.md": "apps/cli/test_pages.py",
     "http.md": "plugins/frontend/etcd/gateway/test_docs.py",
     "move-from-etcd.md": "project/examples/test_move_from_etcd.py",
     "multi-tenancy.md": "plugins/auth/test_oidc_provider.py",
     "plugins/services.md": "project/examples/test_plugin_pages.py",
     "postgresql.md": "project/examples/test_walkthroughs.py",
     "state-file.md": "plugins/storage/test_reading.py",
-    "undo.md": "plugins/commands/test_undo.py",
+    "undo.md": "apps/cli/test_undo.py",
 }
 
 

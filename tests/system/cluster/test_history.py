@@ -1,4 +1,4 @@
-"""The checks of a real cluster's record that the simulator does not have; those it has are tested in tests/plugins/testing/sim."""
+"""The checks of a real cluster's record that the simulator does not have; those it has are tested in tests/apps/testing/sim."""
 
 from __future__ import annotations
 

@@ -11,7 +11,7 @@ from random import Random
 
 import pytest
 
-from tests.plugins.parts.metrics.scraping import scrape
+from tests.lib.server.metrics.scraping import scrape
 from tests.seeds import fault_seed
 from tests.servers import require_tool
 from tests.system.cluster.client import Client

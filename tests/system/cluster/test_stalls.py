@@ -7,7 +7,7 @@ from contextlib import contextmanager, suppress
 import grpc
 import pytest
 
-from tests.plugins.parts.metrics.scraping import scrape
+from tests.lib.server.metrics.scraping import scrape
 from tests.system.cluster import hanging_disk
 from tests.system.cluster.harness import cluster_of, events, wait_for
 from tests.system.cluster.history import eventually

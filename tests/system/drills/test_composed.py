@@ -10,7 +10,7 @@ from random import Random
 import pytest
 
 import trimaran
-from tests.plugins.commands.composed import DOCTOR, HEALTHY, as_root, read_until, shell, started
+from tests.apps.cli.composed import DOCTOR, HEALTHY, as_root, read_until, shell, started
 from tests.plugins.order.server import one_postgres
 from tests.seeds import fault_seed
 from tests.servers import free_ports

@@ -12,7 +12,7 @@ import pytest
 from click.testing import CliRunner
 from cryptography import x509
 
-from tests.plugins.commands.composed import (
+from tests.apps.cli.composed import (
     DOCTOR,
     HEALTHY,
     add_old_data,

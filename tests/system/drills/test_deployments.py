@@ -16,9 +16,9 @@ from urllib.request import urlopen
 import pytest
 
 import trimaran
+from tests.apps.cli.composed import read_until, shell, started
+from tests.apps.host.shared.hosts import has_host, hosts, refusal, releases, replace_host, until
 from tests.compatibility.released.released_build import PREVIOUS_VERSION, package_path, released_build
-from tests.plugins.client.host.shared.hosts import has_host, hosts, refusal, releases, replace_host, until
-from tests.plugins.commands.composed import read_until, shell, started
 from tests.servers import child_environment, free_ports
 from trimaran.disk.datadir import LOCK
 from trimaran_client.file_locks import is_locked

@@ -12,7 +12,7 @@ import pytest
 from click.testing import CliRunner
 
 import trimaran
-from tests.plugins.commands.composed import cli, files, read_until, shell, started
+from tests.apps.cli.composed import cli, files, read_until, shell, started
 from tests.plugins.order.server import one_postgres
 from tests.servers import free_ports, require_tool
 from tests.system.cluster.harness import wait_for

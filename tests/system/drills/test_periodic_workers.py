@@ -18,8 +18,8 @@ import pytest
 
 import trimaran
 from tests import servers
-from tests.plugins.client.embedded.programs import DEADLINE_S
-from tests.plugins.client.host.shared.hosts import until
+from tests.apps.host.shared.hosts import until
+from tests.lib.client.embedded.programs import DEADLINE_S
 from trimaran_client.periodic.record import Record
 
 pytestmark = [pytest.mark.long, pytest.mark.cluster]

@@ -15,8 +15,8 @@ import httpx
 import pytest
 
 import trimaran
-from tests.plugins.client.host.shared.hosts import has_host, hosts, until
-from tests.plugins.commands.composed import shell
+from tests.apps.cli.composed import shell
+from tests.apps.host.shared.hosts import has_host, hosts, until
 from tests.project.examples.quickstart import EXAMPLES, GROW, SERVERS, every_version, ready
 from tests.servers import child_environment, free_port, free_ports
 

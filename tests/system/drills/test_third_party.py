@@ -9,10 +9,10 @@ import psycopg
 import pytest
 
 import trimaran
+from tests.apps.cli.composed import DOCTOR, HEALTHY, as_root, files, read_until, shell, started
 from tests.build import REPOSITORY
-from tests.plugins.commands.composed import DOCTOR, HEALTHY, as_root, files, read_until, shell, started
+from tests.lib.settings.sources import documented, write
 from tests.plugins.order.server import one_postgres
-from tests.plugins.support.settings.sources import documented, write
 from tests.servers import free_ports
 from tests.system.cluster.harness import wait_for
 from tests.system.drills.world import steps

@@ -7,7 +7,7 @@ from contextlib import ExitStack, contextmanager
 import pytest
 
 import trimaran
-from tests.plugins.commands.composed import as_root, cli, files, read_until, shell, started
+from tests.apps.cli.composed import as_root, cli, files, read_until, shell, started
 from tests.plugins.order.server import one_postgres
 from tests.plugins.tasks.backup.live import archived
 from tests.servers import free_ports

@@ -1,7 +1,7 @@
 """The cases that conformance tests of HTTP/2 check at a server, taken from RFC 9113 and RFC 7541.
 
 
-Cases for both clients and servers are in tests/plugins/support/h2/test_both_sides.py. An id begins with its section.
+Cases for both clients and servers are in tests/lib/h2/test_both_sides.py. An id begins with its section.
 There are cases for what is allowed and for what is forbidden.
 """
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.plugins.commands.busy_app import REQUEST_BYTES_MAX, busy_app, dead_letter, listed, running_job
+from tests.apps.cli.busy_app import REQUEST_BYTES_MAX, busy_app, dead_letter, listed, running_job
 from tests.plugins.pages.console.gateway import Gateway
 from tests.plugins.pages.console.world import READER_PASSWORD, appoint
 from tests.servers import running, trimaran

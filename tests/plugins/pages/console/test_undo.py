@@ -6,9 +6,9 @@ import time
 
 import pytest
 
+from tests.lib.support.typed_times import INVALID, NOW, VALID
+from tests.lib.support.wrong_clock import member_with_setback
 from tests.plugins.pages.console.gateway import Gateway, b64
-from tests.plugins.support.typed_times import INVALID, NOW, VALID
-from tests.plugins.support.wrong_clock import member_with_setback
 from tests.servers import running, trimaran
 from tests.system.cluster.harness import wait_for
 from trimaran import errors, open_node_blocking

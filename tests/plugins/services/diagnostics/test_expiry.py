@@ -2,8 +2,8 @@
 
 import pytest
 
-from tests.plugins.client.host.shared.hosts import until
-from tests.plugins.commands.composed import cli
+from tests.apps.cli.composed import cli
+from tests.apps.host.shared.hosts import until
 from tests.servers import free_ports
 from trimaran import open_node_blocking
 

@@ -10,7 +10,7 @@ import termios
 
 import pytest
 
-from tests.plugins.commands.ctl import process, trimaran
+from tests.apps.cli.ctl import process, trimaran
 from tests.servers import ETCD, child_environment, etcd, running
 from tests.servers import trimaran as trimaran_server
 from trimaran import connect_blocking

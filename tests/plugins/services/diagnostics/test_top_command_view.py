@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 from rich.cells import cell_len
 
-from tests.plugins.commands.ctl import trimaran
+from tests.apps.cli.ctl import trimaran
 from trimaran.api import errors
 from trimaran.api import messages as pb
 from trimaran_cli.ctl.top_view import TABLES, Report, Screen, View

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.plugins.commands.composed import cli
+from tests.apps.cli.composed import cli
 from tests.servers import free_ports, running, trimaran
 from tests.system.cluster.harness import wait_for
 from trimaran import connect_blocking, open_node_blocking, open_store_blocking

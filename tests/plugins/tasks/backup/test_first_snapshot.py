@@ -9,8 +9,8 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 import trio
 
-from tests.plugins.client.embedded.programs import DEADLINE_S
-from tests.plugins.client.host.shared.hosts import until
+from tests.apps.host.shared.hosts import until
+from tests.lib.client.embedded.programs import DEADLINE_S
 from tests.plugins.tasks.backup.live import logged, newest_catalog
 from tests.plugins.tasks.backup.overlapping import AUTO, node, run
 from tests.servers import child_environment

@@ -8,8 +8,8 @@ from unittest.mock import Mock
 import httpx
 import pytest
 
-from tests.plugins.client.embedded.programs import DEADLINE_S
-from tests.plugins.client.host.shared.hosts import replace_host, until
+from tests.apps.host.shared.hosts import replace_host, until
+from tests.lib.client.embedded.programs import DEADLINE_S
 from tests.plugins.tasks.backup.live import archived, cli, logged, newest_catalog
 from tests.plugins.tasks.backup.overlapping import AUTO, cut_off, node, run, run_unrelated
 from trimaran import connect_blocking, errors, open_store_blocking

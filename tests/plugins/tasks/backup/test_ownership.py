@@ -15,9 +15,9 @@ import trio.testing
 
 import trimaran
 from tests import servers
+from tests.apps.host.shared.hosts import holding, hosts, replace_host, until
 from tests.compatibility.released.released_build import previous_release
-from tests.plugins.client.embedded.programs import DEADLINE_S
-from tests.plugins.client.host.shared.hosts import holding, hosts, replace_host, until
+from tests.lib.client.embedded.programs import DEADLINE_S
 from tests.plugins.tasks.backup.live import archived, cli, logged, newest_catalog, remove_claims
 from tests.plugins.tasks.backup.overlapping import AUTO, cut_off, node, run, run_unrelated
 from trimaran import StorageError, errors, open_node_blocking, open_store_blocking

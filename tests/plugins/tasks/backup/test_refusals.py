@@ -10,7 +10,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from tests.plugins.client.host.shared.hosts import until
+from tests.apps.host.shared.hosts import until
 from tests.plugins.tasks.backup.live import archived, cli, contents, logged, metrics
 from tests.plugins.tasks.backup.overlapping import node, run
 from trimaran import ConfigError, StartupError, StorageError, open_node_blocking

@@ -8,7 +8,7 @@ from contextlib import closing
 import pytest
 import trio
 
-from tests.plugins.commands.s3_server import BUCKET, environment, faulty_proxy, seaweedfs
+from tests.apps.cli.s3_server import BUCKET, environment, faulty_proxy, seaweedfs
 from tests.plugins.tasks.backup.live import (
     archived,
     archiving,

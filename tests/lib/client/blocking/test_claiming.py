@@ -1,0 +1,195 @@
+"""Locks and jobs on a spare lease, whose requests the calling thread sends."""
+
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from itertools import count
+
+import pytest
+
+import trimaran
+from tests.lib.client.blocking.ends import in_thread, nothing_pending, until
+from tests.lib.client.blocking.signals import Signals
+from tests.lib.client.ends import SOON_S
+from trimaran import errors, recipes
+from trimaran.client import ClientClosed
+from trimaran_client import workers
+from trimaran_client.locks import block, spare_leases
+
+pytestmark = pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
+TTL_S = 600
+
+
+@pytest.fixture(autouse=True)
+def independent_of_time(monkeypatch):
+    monkeypatch.setattr(spare_leases, "_note_use", lambda *_: True)
+    monkeypatch.setattr(spare_leases, "REUSE_S_MAX", TTL_S)
+    monkeypatch.setattr(block, "UNWATCHED_S", TTL_S)
+    monkeypatch.setattr("trimaran_client.blocking.claiming.GRACE_S", SOON_S)
+
+
+@pytest.fixture
+def server(tmp_path):
+    with trimaran.open_node_blocking(storage="memory", listen_client_urls=f"unix://{tmp_path}/s") as node:
+        yield node
+
+
+@pytest.fixture(params=["socket", "embedded"])
+def client(request, server):
+    with server if request.param == "embedded" else trimaran.connect_blocking(server.client_urls) as opened:
+        spare_lease(opened)
+        yield opened
+
+
+def spare_lease(client):
+    with client.lock("spare", ttl_s=TTL_S) as held:
+        return client.get(held.key).lease
+
+
+def lock(client):
+    return client.lock("name", ttl_s=TTL_S, timeout_s=SOON_S)
+
+
+def job(client):
+    (queue := client.work_queue("name", ttl_s=TTL_S, attempts_max=1)).enqueue(b"")
+    return queue.take(timeout_s=SOON_S)
+
+
+both = pytest.mark.parametrize("use", [lock, job])
+
+
+@both
+def test_usual_case_starts_no_call_in_the_clients_thread(client, monkeypatch, use):
+    lease_id = spare_lease(client)
+    monkeypatch.setattr(client.portal, "begin", None)
+    for _ in range(3):
+        with use(view := client.namespace("app/")) as held:
+            assert (view.get(held.key).lease, view.txn(compare=[held.held]).succeeded) == (lease_id, True)
+    assert (client.get_prefix("").count, client.portal.calls) == (0, 0)
+
+
+@both
+def test_claim_that_lasts_notices_its_loss(client, monkeypatch, use):
+    monkeypatch.setattr(block, "UNWATCHED_S", 0.01)
+    with suppress(recipes.JobLost), use(client) as held:
+        client.delete(held.key)
+        in_thread(held.wait_lost).result(SOON_S)
+
+
+def test_job_that_is_lost_before_it_is_watched_is_not_acknowledged(client):
+    with pytest.raises(recipes.JobLost), job(client) as held:
+        client.delete(held.key)
+    assert client.work_queue("name").count() == 1
+
+
+@both
+def test_spare_lease_that_was_revoked_is_replaced(client, use):
+    client.lease_revoke(lease_id := spare_lease(client))
+    with use(client) as held:
+        assert client.get(held.key).lease != lease_id
+
+
+@pytest.mark.parametrize("is_applied", [False, True])
+@pytest.mark.parametrize(("use", "number"), [(lock, 0), (lock, 1), (job, 0), (job, 1), (job, 2), (job, 3)])
+def test_request_without_a_response_is_completed_and_has_no_late_effect(client, monkeypatch, use, number, is_applied):
+    async def txn(backend, request):
+        if next(numbers) != number:
+            return await backend.do(request)
+        late.append(request)
+        if is_applied:
+            await backend.do(request)
+        raise backend._failed(errors.ConnectionLost("unix://member", "reset"))
+
+    numbers, late = count(), []
+    monkeypatch.setattr(type(client.binding.here.backend), "txn", txn)
+    with use(client) as held:
+        held.check()
+    with suppress(errors.LeaseNotFound):
+        client.do(*late)
+    assert not client.get_prefix("")
+
+
+@pytest.mark.parametrize(("use", "number"), [(lock, 0), (lock, 1), (job, 1), (job, 2), (job, 3)])
+def test_error_from_a_signal_handler_is_not_taken_for_that_of_the_request(client, monkeypatch, use, number):
+    async def txn(backend, request):
+        if next(numbers) == number:
+            raise errors.DeadlineExceeded("the handler's own call")
+        return await backend.do(request)
+
+    numbers = count()
+    monkeypatch.setattr(type(client.binding.here.backend), "txn", txn)
+    with pytest.raises(errors.DeadlineExceeded, match="handler"), use(client):
+        pass
+    assert_nothing_is_left(client, has_run=True)
+
+
+def test_closing_keeps_an_unwatched_lock_of_another_thread(server, monkeypatch):
+    monkeypatch.setattr(workers, "DRAIN_S", 0.0)
+    with trimaran.connect_blocking(server.client_urls) as client:
+        spare_lease(client)
+        with lock(client) as held:
+            in_thread(client.close).result(SOON_S)
+            server.lease_revoke(server.get(held.key).lease)
+
+
+def test_threads_never_share_a_lease_while_leases_retire(client, monkeypatch):
+    def use(number):
+        with client.lock(f"lock/{number}", ttl_s=60) as held:
+            assert client.lease_time_to_live(client.get(held.key).lease, keys=True).keys == (held.key,)
+
+    leases = client.leases()
+    monkeypatch.setattr(spare_leases, "REUSE_S_MAX", 0.05)
+    monkeypatch.setattr(block, "UNWATCHED_S", 0.002)
+    with ThreadPoolExecutor(4) as pool:
+        list(pool.map(use, range(200)))
+    until(lambda: client.leases() == leases and nothing_pending(client))
+
+
+def interrupted(manager, at, handler):
+    """Run an empty block. Returns whether the handler was called, and whether the body has run."""
+
+    def work():
+        with manager:
+            body.append(True)
+
+    body, signals = [], Signals(at, handler, __file__)
+    with suppress(KeyboardInterrupt, ClientClosed):
+        signals.run(work)
+    return signals.steps >= at, bool(body)
+
+
+def assert_nothing_is_left(witness, has_run):
+    until(lambda: not any(kv.lease for kv in witness.get_prefix("name/")))
+    assert has_run or not witness.get_prefix("name/attempts/")
+    witness.delete_prefix("name/")
+
+
+@both
+@pytest.mark.parametrize("step", [307, pytest.param(13, marks=pytest.mark.long)])
+def test_interruption_at_any_bytecode_leaves_no_key_lease_or_attempt(client, use, step):
+    def handler():
+        spare_lease(client)
+        raise KeyboardInterrupt
+
+    calls = client.inner.backend.detached_calls
+    for at in count(1, step):
+        spare_lease(client)
+        was_called, has_run = interrupted(use(client), at, handler)
+        until(lambda: nothing_pending(client) and not calls.running)
+        assert_nothing_is_left(client, has_run)
+        if not was_called:
+            break
+    client.portal.submit(calls.workers.drain).result(SOON_S)
+    until(lambda: not client.leases())
+
+
+@both
+@pytest.mark.parametrize("step", [307, pytest.param(19, marks=pytest.mark.long)])
+def test_handler_that_closes_the_client_at_any_bytecode_leaves_no_key_or_attempt(server, use, step):
+    for at in count(1, step):
+        with trimaran.connect_blocking(server.client_urls) as client:
+            spare_lease(client)
+            was_called, has_run = interrupted(use(client), at, client.close)
+        assert_nothing_is_left(server, has_run)
+        assert not server.leases()
+        if not was_called:
+            break
