@@ -20,7 +20,7 @@ from importlib import import_module
 COMMAND = [sys.executable, "-m", "trimaran"]
 #: What `trimaran serve` imports with the default plugins.
 _PRELOADED = """
-    trimaran_cli.serve trimaran_server.lifecycle trimaran_server.plugins.frontends.host trimaran_etcd trimaran_raft
+    trimaran_cli.serve trimaran_server.lifecycle trimaran_server.plugins.frontends.frontend_set trimaran_etcd trimaran_raft
     trimaran_segments trimaran_sqlite trimaran_tcp trimaran_argon2 trimaran_simple trimaran_rbac trimaran_concurrency
     trimaran_diagnostics trimaran_health trimaran_can_i trimaran_console prometheus_client sqlite_utils
 """

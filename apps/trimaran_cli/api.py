@@ -18,7 +18,7 @@ from trimaran_cli.ctl.flags import BOOLEANS, VALUED, Settings, with_settings
 from trimaran_cli.ctl.grammar import CtlGroup
 from trimaran_cli.ctl.session import connected, failed, run
 from trimaran_client.blocking import BlockingRemoteClient
-from trimaran_client.blocking.opening import open_in_thread
+from trimaran_client.blocking.remote_client import open_in_thread
 
 __all__ = ["Failed", "Settings", "client_command", "client_group", "open_client", "run"]
 

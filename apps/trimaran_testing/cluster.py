@@ -13,7 +13,7 @@ from trimaran.hooks.log import Logger, QuietLog
 from trimaran.node import EXISTING, NEW, Node, NodeConfig, NodeRemovedError, open_node
 from trimaran.order import Role
 from trimaran.platforms import require_posix
-from trimaran_host.embedded.opening import EmbeddedNode, client_of
+from trimaran_host.embedded.trio_node import EmbeddedNode, client_of
 from trimaran_testing.local import LocalNet
 
 

@@ -28,7 +28,7 @@ import pytest
 from trimaran.api.errors import LeaseNotFound
 from trimaran_client import BlockingClient
 from trimaran_host.embedded.blocking import open_node_blocking
-from trimaran_host.embedded.opening import NodeSettings
+from trimaran_host.embedded.trio_node import NodeSettings
 from trimaran_host.shared.blocking import open_store_blocking
 from trimaran_testing.backends import chosen as chosen
 from trimaran_testing.backends import chosen_settings

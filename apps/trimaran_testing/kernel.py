@@ -37,7 +37,7 @@ from trimaran_client.embedded.backend import EmbeddedBackend
 from trimaran_client.recipes.snapshot import save_snapshot
 from trimaran_client.requests import Delete, Get, Key, Put
 from trimaran_client.values import EventKind, KeyValue
-from trimaran_host.embedded.opening import EmbeddedNode, open_node
+from trimaran_host.embedded.trio_node import EmbeddedNode, open_node
 from trimaran_settings.keywords import resolve
 from trimaran_testing.cluster import LocalCluster, QuietLog, launch_cluster, open_cluster
 from trimaran_testing.promises import equal, fail

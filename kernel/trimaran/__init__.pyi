@@ -22,9 +22,9 @@ from trimaran_client import connect as connect
 from trimaran_client import connect_blocking as connect_blocking
 from trimaran_host.embedded.aio import open_node_asyncio as open_node_asyncio
 from trimaran_host.embedded.blocking import open_node_blocking as open_node_blocking
-from trimaran_host.embedded.opening import open_node as open_node
+from trimaran_host.embedded.trio_node import open_node as open_node
 from trimaran_host.shared.blocking import open_store_blocking as open_store_blocking
-from trimaran_host.shared.opening import open_store as open_store
+from trimaran_host.shared.store import open_store as open_store
 from trimaran_host.shared.terms import StoreConflictError as StoreConflictError
 
 __version__: str

@@ -4,8 +4,8 @@ from trimaran_client.auth import Auth as Auth
 from trimaran_client.backend import Backend as Backend
 from trimaran_client.backend import CallOptions as CallOptions
 from trimaran_client.blocking.client import BlockingClient as BlockingClient
-from trimaran_client.blocking.opening import BlockingRemoteClient as BlockingRemoteClient
-from trimaran_client.blocking.opening import connect_blocking as connect_blocking
+from trimaran_client.blocking.remote_client import BlockingRemoteClient as BlockingRemoteClient
+from trimaran_client.blocking.remote_client import connect_blocking as connect_blocking
 from trimaran_client.blocking.watching import BlockingWatch as BlockingWatch
 from trimaran_client.client import Client as Client
 from trimaran_client.closed import ClientClosed as ClientClosed

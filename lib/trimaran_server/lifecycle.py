@@ -21,12 +21,12 @@ from trimaran.runtime.cluster.start import ConsensusEngine
 from trimaran.runtime.replica import open_replica, opened_stores
 from trimaran_server.node import Node
 from trimaran_server.pipeline.policy import PipelinePolicies
-from trimaran_server.plugins.services.host import ServiceHost
+from trimaran_server.plugins.services.service_set import ServiceSet
 
 if TYPE_CHECKING:
-    from trimaran_server.plugins.frontends.host import FrontendHost
-    from trimaran_server.plugins.tasks.host import TaskHost
-    from trimaran_server.plugins.tasks.opening import OpenedTask
+    from trimaran_server.plugins.frontends.frontend_set import FrontendSet
+    from trimaran_server.plugins.tasks.declarations import OpenedTask
+    from trimaran_server.plugins.tasks.task_set import TaskSet
 
 
 @asynccontextmanager
@@ -45,7 +45,7 @@ async def open_node(
     make_options(order, config.order_options)  # a mistake in them must not leave a data directory behind
     engine = _engine(config, order)
     config = engine.configure(config, plugins, log)
-    services = ServiceHost(config, plugins, log)
+    services = ServiceSet(config, plugins, log)
     tasks = open_tasks(config, plugins, log)
     async with PipelinePolicies(log).opened(config, plugins) as policies, opened_stores(config, plugins, log) as stores:
         if config.auto_tls or config.peer_auto_tls:
@@ -56,12 +56,12 @@ async def open_node(
         async with open_replica(config, plugins, stores, policies, engine) as replica:
             node = Node(replica, policies)
             services.serve(node)
-            async with _running(node, frontends, _task_host(tasks, node)):
+            async with _running(node, frontends, _task_set(tasks, node)):
                 yield node
 
 
 @asynccontextmanager
-async def _running(node: Node, frontends: FrontendHost | None, tasks: TaskHost | None) -> AsyncIterator[None]:
+async def _running(node: Node, frontends: FrontendSet | None, tasks: TaskSet | None) -> AsyncIterator[None]:
     nursery = node.replica.nursery
     try:
         node.begin_upkeep()
@@ -106,26 +106,26 @@ def _engine(config: NodeConfig, order: OrderPlugin) -> Engine:
     return ConsensusEngine()
 
 
-def _frontends(config: NodeConfig, plugins: Plugins) -> FrontendHost | None:
+def _frontends(config: NodeConfig, plugins: Plugins) -> FrontendSet | None:
     if not (config.listen_client_urls or len(config.frontends) > 1):
         return None
-    from trimaran_server.plugins.frontends.host import FrontendHost
+    from trimaran_server.plugins.frontends.frontend_set import FrontendSet
 
-    return FrontendHost(config, plugins)
+    return FrontendSet(config, plugins)
 
 
 def open_tasks(config: NodeConfig, plugins: Plugins, log: Logger) -> Sequence[OpenedTask]:
     """Open the configured tasks. Raises PluginError."""
     if not config.tasks:
         return ()
-    from trimaran_server.plugins.tasks.opening import open_all
+    from trimaran_server.plugins.tasks.declarations import open_all
 
     return open_all(config, plugins, log)
 
 
-def _task_host(tasks: Sequence[OpenedTask], node: Node) -> TaskHost | None:
+def _task_set(tasks: Sequence[OpenedTask], node: Node) -> TaskSet | None:
     if not tasks:
         return None
-    from trimaran_server.plugins.tasks.host import TaskHost
+    from trimaran_server.plugins.tasks.task_set import TaskSet
 
-    return TaskHost(tasks, node)
+    return TaskSet(tasks, node)

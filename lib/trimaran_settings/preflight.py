@@ -20,7 +20,7 @@ from trimaran.runtime.storage.wrappers import open_wrappers
 from trimaran_server.lifecycle import open_tasks
 from trimaran_server.pipeline.policy import PipelinePolicies
 from trimaran_server.plugins.frontends.selection import Selected, selected_frontends
-from trimaran_server.plugins.services.host import ServiceHost
+from trimaran_server.plugins.services.service_set import ServiceSet
 from trimaran_support.temporary import temporary_folder
 
 _KINDS: Final = {kind.name: kind for kind in KINDS}
@@ -73,7 +73,7 @@ async def check_plugins(config: NodeConfig, plugins: Plugins, log: Logger) -> No
             observer = plugins.load(_KINDS["observer"], name)
             make_options(observer, config.plugin_options.get(f"observer.{observer.name}", {}))
     open_wrappers(config, plugins, log)
-    ServiceHost(config, plugins, log)
+    ServiceSet(config, plugins, log)
     open_tasks(config, plugins, log)
     async with PipelinePolicies(log).opened(replace(config, observers=()), plugins) as policies:
         open_plugins(config, plugins, log, policies)

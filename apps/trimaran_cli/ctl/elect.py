@@ -10,7 +10,7 @@ import os
 from trimaran_cli.ctl.exits import Failed, bad_args
 from trimaran_cli.ctl.flags import Settings, command
 from trimaran_cli.ctl.grammar import flag
-from trimaran_cli.ctl.holding import show_key
+from trimaran_cli.ctl.held_key import show_key
 from trimaran_cli.ctl.printer import emit
 from trimaran_cli.ctl.printer_keys import in_hex
 from trimaran_cli.ctl.session import run, until_signal

@@ -18,7 +18,7 @@ from trimaran.api.errors import ApiError
 from trimaran.platforms import require_posix
 from trimaran_cli.ctl.exits import EXIT_ERROR, EXIT_LOCK_BUSY, Failed, bad_args
 from trimaran_cli.ctl.flags import Settings, command
-from trimaran_cli.ctl.holding import show_key
+from trimaran_cli.ctl.held_key import show_key
 from trimaran_cli.ctl.session import run, until_signal
 from trimaran_cli.ctl.values import Int64
 from trimaran_cli.interrupts import ending_signals

@@ -19,7 +19,7 @@ from trimaran.api.errors import ApiError, PermissionDenied
 from trimaran_cli.deployment.differences import LiveState
 from trimaran_cli.deployment.existing import Deployment, MemberFolder
 from trimaran_cli.deployment.plan import PROFILE
-from trimaran_client.blocking.opening import BlockingRemoteClient
+from trimaran_client.blocking.remote_client import BlockingRemoteClient
 from trimaran_client.remote.certificates import client_context
 from trimaran_client.values_cluster import Member
 

@@ -36,7 +36,7 @@ from trimaran_client.recipes.snapshot import PlaintextRefused, require_unencrypt
 from trimaran_client.requests import Get
 from trimaran_client.values import Event, EventKind, StoreReplaced, WatchCompacted
 from trimaran_client.watching import Watch
-from trimaran_host.embedded.opening import NodeSettings, make_config
+from trimaran_host.embedded.trio_node import NodeSettings, make_config
 from trimaran_tools.catch_up import CatchUpDirectory, CatchUpError, Change
 from trimaran_tools.new_directory import NewDirectory
 from trimaran_tools.restore import run_restore

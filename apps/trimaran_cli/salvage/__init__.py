@@ -17,4 +17,5 @@ access.py       decides what becomes of users and roles
 replay.py       applies log entries to the scratch store
 rescue.py       builds the best state from all of these
 run.py          the whole procedure
+command.py      `trimaran salvage`
 """

@@ -1,6 +1,6 @@
 """A node in the program's own process, with a client of it.
 
-opening.py    `open_node`, for trio
+trio_node.py  `open_node`, for trio
 threaded.py   opens a node on a thread of its own
 aio_tasks.py  an asyncio program's functions as tasks of its node
 aio.py        `open_node_asyncio`

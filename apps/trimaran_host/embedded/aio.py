@@ -34,8 +34,8 @@ from trimaran_client.threads.mailbox import Mailbox
 from trimaran_client.threads.portal import Portal, Receiver, Source
 from trimaran_client.values import KeyValue, LeaseGrant, WatchBatch
 from trimaran_host.embedded.aio_tasks import in_running_loop
-from trimaran_host.embedded.opening import EmbeddedNode, NodeSettings, open_node
 from trimaran_host.embedded.threaded import open_for_threads
+from trimaran_host.embedded.trio_node import EmbeddedNode, NodeSettings, open_node
 from trimaran_settings import syntax
 
 T = TypeVar("T")

@@ -29,8 +29,8 @@ from trimaran_client.expiring_rpc import (
 from trimaran_client.requests import WatchFrom
 from trimaran_client.threads.portal import Portal
 from trimaran_client.values import KeyValue, LeaseGrant
-from trimaran_host.embedded.opening import EmbeddedNode, NodeSettings, open_node
 from trimaran_host.embedded.threaded import open_for_threads
+from trimaran_host.embedded.trio_node import EmbeddedNode, NodeSettings, open_node
 
 T = TypeVar("T")
 

@@ -7,7 +7,7 @@ from typing import Unpack
 
 from trimaran.hooks.loader import Plugins
 from trimaran.platforms import require_posix
-from trimaran_host.embedded.opening import NodeSettings, make_config
+from trimaran_host.embedded.trio_node import NodeSettings, make_config
 from trimaran_support.locations import expand_home
 from trimaran_tools.plaintext import require_encrypted
 from trimaran_tools.restore import Restored, run_restore

@@ -12,7 +12,7 @@ from trimaran.disk.datadir import is_open_here
 from trimaran.hooks.storage import StorageLockedError
 from trimaran_client.embedded.backend import EmbeddedBackend
 from trimaran_client.opening import Opening
-from trimaran_host.embedded.opening import EmbeddedNode, NodeSettings, make_config
+from trimaran_host.embedded.trio_node import EmbeddedNode, NodeSettings, make_config
 
 _RETRY_S: Final = 0.25
 #: The part of the timeout that may be spent waiting. The rest is for starting the node, or for reporting the cause.

@@ -19,7 +19,7 @@ from trimaran_host.shared.head_start import head_start
 from trimaran_host.shared.plan import OPEN_TIMEOUT_S
 
 if TYPE_CHECKING:
-    from trimaran_client.blocking.opening import BlockingRemoteClient
+    from trimaran_client.blocking.remote_client import BlockingRemoteClient
     from trimaran_settings.model import NodeSettings
 
 
@@ -60,13 +60,13 @@ def open_store_blocking(
     and StoreConflictError if the store is open with settings that cannot be combined with these.
     """
     check_not_patched()
-    is_loaded = "trimaran_client.blocking.opening" in sys.modules
+    is_loaded = "trimaran_client.blocking.remote_client" in sys.modules
     limits = seconds(timeout_s), seconds(open_timeout_s)
     is_valid = all(each is None or (isinstance(each, int | float) and each > 0) for each in limits)
     # Checking settings and options needs the imports, and a mistake in them must not create a store.
     with nullcontext() if is_loaded or settings or client_options or not is_valid else head_start(location):
-        from trimaran_client.blocking.opening import open_in_thread
-        from trimaran_host.shared.opening import open_store
+        from trimaran_client.blocking.remote_client import open_in_thread
+        from trimaran_host.shared.store import open_store
 
         return open_in_thread(
             open_store(

@@ -2,16 +2,16 @@
 
 waiting.py         how a thread waits, and what ends its wait
 pulling.py         async iterators, used from threads
-holding.py         async context managers, used from threads
+blocks.py          async context managers, used from threads
 callbacks.py       the caller's functions, called from async code
 binding.py         which async object an adapter calls in this process
 adapters.py        what all classes here are built from
 followers.py       adapters that open at their first use in each process
-acquiring.py       adapters for methods that acquire or release
+acquisitions.py    adapters for methods that acquire or release
 routes.py          which thread runs a call
 pool.py            connections on which a calling thread does its own I/O
 direct.py          unary calls over those
-claiming.py        locks and jobs on the calling thread
+direct_locks.py    locks and jobs on the calling thread
 calling.py         calls of any RPC
 watching.py        scans, watches and leases
 typed.py           the typed view
@@ -24,7 +24,7 @@ queues.py          queues and work queues
 client.py          `BlockingClient`
 recipes.py         barriers, `stm` and snapshots
 prefix_recipes.py  mirrors, naming, caches and leasing
-opening.py         `connect_blocking`
+remote_client.py   `connect_blocking`
 """
 
 from trimaran.lazy import lazy as _lazy

@@ -1,8 +1,8 @@
 from trimaran_client.blocking.calling import BlockingBackend as BlockingBackend
 from trimaran_client.blocking.calling import BlockingResponses as BlockingResponses
 from trimaran_client.blocking.client import BlockingClient as BlockingClient
-from trimaran_client.blocking.opening import BlockingRemoteClient as BlockingRemoteClient
-from trimaran_client.blocking.opening import connect_blocking as connect_blocking
+from trimaran_client.blocking.remote_client import BlockingRemoteClient as BlockingRemoteClient
+from trimaran_client.blocking.remote_client import connect_blocking as connect_blocking
 from trimaran_client.blocking.typed import BlockingCodecView as BlockingCodecView
 from trimaran_client.blocking.typed import BlockingLive as BlockingLive
 from trimaran_client.blocking.typed import BlockingTypedWatch as BlockingTypedWatch

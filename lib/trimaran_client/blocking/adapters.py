@@ -7,7 +7,7 @@
     Forwarded[int]()                  an attribute that any thread can read
     @same_as(Client.lock)             a method that is adapted by hand, and only shares the docstring
 
-acquiring.py has the adapters for coroutine methods that acquire or release something.
+acquisitions.py has the adapters for coroutine methods that acquire or release something.
 Attributes are read directly, except those that use the loop's clock. All methods can be called from any number of
 threads.
 """
@@ -21,7 +21,7 @@ from functools import partial, wraps
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Protocol, Self, TypeVar
 
 from trimaran_client.blocking.binding import Binding
-from trimaran_client.blocking.holding import BlockManager, EnteredBlock, Entering
+from trimaran_client.blocking.blocks import BlockManager, EnteredBlock, Entering
 from trimaran_client.blocking.pulling import Pull
 from trimaran_client.blocking.waiting import call_in
 from trimaran_client.closed import ClientClosed

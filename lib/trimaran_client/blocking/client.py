@@ -20,12 +20,12 @@ from google.protobuf.message import Message
 
 from trimaran.api.errors import DeadlineExceeded
 from trimaran.clock import monotonic
-from trimaran_client.blocking.acquiring import acquiring, give_up_acquisitions, releasing
+from trimaran_client.blocking.acquisitions import acquiring, give_up_acquisitions, releasing
 from trimaran_client.blocking.adapters import Adapter, blocking, deriving, entering, same_as
 from trimaran_client.blocking.binding import Binding
+from trimaran_client.blocking.blocks import Entering
 from trimaran_client.blocking.calling import BlockingBackend, BlockingResponses
 from trimaran_client.blocking.handles import BlockingPeriodicJob
-from trimaran_client.blocking.holding import Entering
 from trimaran_client.blocking.lock import BlockingLock
 from trimaran_client.blocking.operating import BlockingAuth, BlockingCluster, BlockingMaintenance
 from trimaran_client.blocking.queues import BlockingPriorityQueue, BlockingQueue, BlockingWorkQueue

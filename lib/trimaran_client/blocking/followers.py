@@ -13,7 +13,7 @@ from typing import Any, TypeVar
 
 from trimaran_client.blocking.adapters import Adapter, ContextAdapter, IteratorAdapter, PullingAdapter, run_on_thread
 from trimaran_client.blocking.binding import Binding
-from trimaran_client.blocking.holding import EnteredBlock
+from trimaran_client.blocking.blocks import EnteredBlock
 from trimaran_client.blocking.pulling import Pull
 from trimaran_client.following.follower import ValueFollower, Values
 from trimaran_client.threads.portal import Portal

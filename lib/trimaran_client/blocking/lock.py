@@ -1,6 +1,6 @@
 """The lock that a blocking client's `lock` returns. It gives each `with` statement its own block of the async lock.
 
-claiming.py enters and exits that block, and ../locks/open_blocks.py finds the right one when several threads share this object.
+direct_locks.py enters and exits that block, and ../locks/open_blocks.py finds the right one when several threads share this object.
 """
 
 from __future__ import annotations
@@ -15,8 +15,8 @@ from typing import Any, ParamSpec, TypeVar
 import trio
 
 from trimaran_client.blocking.adapters import Adapter, blocking
-from trimaran_client.blocking.claiming import EnteredClaim
-from trimaran_client.blocking.holding import EnteredBlock, GivingManager
+from trimaran_client.blocking.blocks import EnteredBlock, GivingManager
+from trimaran_client.blocking.direct_locks import EnteredClaim
 from trimaran_client.blocking.sessions import BlockingMutex
 from trimaran_client.kinds import is_generator_function
 from trimaran_client.locks.lock import Lock

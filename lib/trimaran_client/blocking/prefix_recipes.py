@@ -22,9 +22,9 @@ from trimaran_client.blocking.adapters import (
     run_on_thread,
     same_as,
 )
+from trimaran_client.blocking.blocks import Entering
 from trimaran_client.blocking.client import BlockingClient
 from trimaran_client.blocking.followers import FollowerAdapter, FollowerBinding, FollowerLoop, ValueAdapter
-from trimaran_client.blocking.holding import Entering
 from trimaran_client.blocking.waiting import call_in, may_be_lost
 from trimaran_client.blocking.watching import BlockingScan, BlockingWatch
 from trimaran_client.client import Client

@@ -8,11 +8,11 @@ from datetime import timedelta
 from functools import partial
 
 from trimaran_client.background.calling import JobFunction
-from trimaran_client.blocking.acquiring import acquiring, releasing
+from trimaran_client.blocking.acquisitions import acquiring, releasing
 from trimaran_client.blocking.adapters import Adapter, Forwarded, blocking, on_thread, run_on_thread, same_as
-from trimaran_client.blocking.claiming import EnteredClaim
+from trimaran_client.blocking.blocks import Entering
+from trimaran_client.blocking.direct_locks import EnteredClaim
 from trimaran_client.blocking.handles import BlockingConsumer, drain_before_closing
-from trimaran_client.blocking.holding import Entering
 from trimaran_client.blocking.sessions import ClaimAdapter
 from trimaran_client.client import Client
 from trimaran_client.django_connections import check_no_django_transaction

@@ -9,7 +9,7 @@ no clean-up after an interruption. The backend of that thread then takes the fir
     one Unix socket   as others                                        the thread's own socket
 
 Other clients have no such backend. Calls that acquire or release, and blocks, run in the client's thread, except
-for the usual case of a lock or job (claiming.py).
+for the usual case of a lock or job (direct_locks.py).
 """
 
 from __future__ import annotations

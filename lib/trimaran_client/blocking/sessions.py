@@ -9,7 +9,7 @@ from __future__ import annotations
 from contextlib import AbstractContextManager
 from typing import Protocol, TypeVar, cast
 
-from trimaran_client.blocking.acquiring import acquiring, releasing
+from trimaran_client.blocking.acquisitions import acquiring, releasing
 from trimaran_client.blocking.adapters import (
     Adapter,
     ContextAdapter,
@@ -23,7 +23,7 @@ from trimaran_client.blocking.adapters import (
     on_thread,
     same_as,
 )
-from trimaran_client.blocking.holding import Losable, cancelling_on_loss
+from trimaran_client.blocking.blocks import Losable, cancelling_on_loss
 from trimaran_client.client import Session
 from trimaran_client.kinds import check_blocking
 from trimaran_client.locks.claim import Claim, Holder

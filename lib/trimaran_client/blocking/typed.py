@@ -8,8 +8,8 @@ from typing import Any, TypeVar
 
 from trimaran_client.blocking.adapters import Adapter, Forwarded, IteratorAdapter, same_as
 from trimaran_client.blocking.binding import Binding
+from trimaran_client.blocking.blocks import Entering
 from trimaran_client.blocking.followers import FollowerBinding, ValueAdapter
-from trimaran_client.blocking.holding import Entering
 from trimaran_client.blocking.pulling import PullEvents
 from trimaran_client.blocking.waiting import call_in
 from trimaran_client.client import Client

@@ -5,7 +5,7 @@ from __future__ import annotations
 from datetime import timedelta
 from typing import Any
 
-from trimaran_client.blocking.acquiring import releasing
+from trimaran_client.blocking.acquisitions import releasing
 from trimaran_client.blocking.adapters import (
     Adapter,
     Forwarded,

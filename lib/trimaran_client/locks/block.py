@@ -5,7 +5,7 @@ it later. Revoking the lease deletes the key if it exists, and makes the late re
 its requests itself, without a background task, and an interruption only has to close the session.
 
 On a spare lease (spare_leases.py), the usual case needs no event loop, so a thread runs the methods that end in `_directly`
-itself (../blocking/claiming.py). If the lock turns out to be taken, or the request fails, `__aenter__` and `__aexit__` continue
+itself (../blocking/direct_locks.py). If the lock turns out to be taken, or the request fails, `__aenter__` and `__aexit__` continue
 from any state in which those methods leave the claim.
 """
 
@@ -19,7 +19,7 @@ from typing import Generic, TypeVar
 from trimaran_client import lease_expiry
 from trimaran_client.backend import Backend
 from trimaran_client.closed import running_loop
-from trimaran_client.locks.entering import NO_ATTEMPT
+from trimaran_client.locks.claim_request import NO_ATTEMPT
 from trimaran_client.locks.session import BaseSession, SessionClient
 from trimaran_client.locks.spare_leases import UNWATCHED_S, ReusableLease, spare_lease
 

@@ -1,7 +1,7 @@
 """A client's place in the queue for a lock, a permit, a leadership or a job. This module calls that a *claim*.
 
 A claim is a key with a session's lease. Its create revision is its place: of the keys `jobs/a1` at revision 7 and `jobs/b2`
-at revision 9, the first holds the lock "jobs", and the second waits. entering.py creates the key. This module waits for the
+at revision 9, the first holds the lock "jobs", and the second waits. claim_request.py creates the key. This module waits for the
 claim's turn, notices its loss, and deletes it. states.py has its states.
 
 Invariants: after `leave`, the key is deleted, however late the server applies a request (leftovers.py). `check` fails from

@@ -19,8 +19,8 @@ from trimaran.api.errors import Compacted, ElectionNoLeader, ElectionNotLeader, 
 from trimaran_client.durations import seconds, whole_seconds
 from trimaran_client.kinds import check_async
 from trimaran_client.locks.claim import Claim, Holder
+from trimaran_client.locks.claim_request import enter
 from trimaran_client.locks.deadline import first_of, responding_within, waiting_for
-from trimaran_client.locks.entering import enter
 from trimaran_client.locks.session import TTL_S, BaseSession, SessionClient
 from trimaran_client.locks.states import State
 from trimaran_client.locks.waiting import read_again

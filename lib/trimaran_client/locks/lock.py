@@ -27,8 +27,8 @@ from trimaran_client.durations import seconds, whole_seconds
 from trimaran_client.kinds import check_async
 from trimaran_client.lifetime import Lifetime
 from trimaran_client.locks.block import ClaimBlock
+from trimaran_client.locks.claim_request import NO_ATTEMPT, ClaimRequest
 from trimaran_client.locks.deadline import responding_within
-from trimaran_client.locks.entering import NO_ATTEMPT, ClaimRequest
 from trimaran_client.locks.mutex import Mutex, encode_label
 from trimaran_client.locks.open_blocks import OpenBlock, OpenBlocks
 from trimaran_client.locks.session import TTL_S, BaseSession, SessionClient, SessionLost

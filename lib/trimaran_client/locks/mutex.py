@@ -24,8 +24,8 @@ from trimaran_client.durations import seconds
 from trimaran_client.kinds import check_async
 from trimaran_client.lifetime import NotOpen
 from trimaran_client.locks.claim import Claim, Holder
+from trimaran_client.locks.claim_request import Attempt, ClaimRequest, create, enter
 from trimaran_client.locks.deadline import waiting_for
-from trimaran_client.locks.entering import Attempt, ClaimRequest, create, enter
 from trimaran_client.locks.session import BaseSession
 from trimaran_client.locks.states import State
 from trimaran_client.named import Named

@@ -17,8 +17,8 @@ from trimaran_client.backend import Backend
 from trimaran_client.durations import seconds
 from trimaran_client.lifetime import Lifetime
 from trimaran_client.locks.claim import Claim
+from trimaran_client.locks.claim_request import enter_unique
 from trimaran_client.locks.deadline import responding_within, wait_end, waiting_until
-from trimaran_client.locks.entering import enter_unique
 from trimaran_client.locks.mutex import LockLost
 from trimaran_client.locks.session import BaseSession
 from trimaran_client.locks.waiting import read_again, warn_of_ordinary_key

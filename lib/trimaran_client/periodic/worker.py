@@ -22,8 +22,8 @@ from trimaran_client.closed import ClientClosed
 from trimaran_client.forking import Process
 from trimaran_client.in_progress import Work, in_progress
 from trimaran_client.locks.claim import Claim
+from trimaran_client.locks.claim_request import enter
 from trimaran_client.locks.deadline import first_of
-from trimaran_client.locks.entering import enter
 from trimaran_client.locks.mutex import LockLost, encode_label
 from trimaran_client.locks.session import SessionClient
 from trimaran_client.locks.waiting import until_deleted

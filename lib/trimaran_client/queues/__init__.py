@@ -1,7 +1,7 @@
 """Queues of values, and work queues.
 
 oldest.py          finds the oldest value of a plain queue
-taking.py          takes the first value of a queue, or puts it back
+queued_values.py   takes the first value of a queue, or puts it back
 queue.py           a queue
 priority_queue.py  a queue with priorities
 job_keys.py        where a work queue keeps its jobs

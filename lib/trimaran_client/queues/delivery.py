@@ -27,8 +27,8 @@ from trimaran_client.detached import Missed, clean_up, delaying_close, start_cle
 from trimaran_client.in_progress import Doer, Work, in_progress
 from trimaran_client.lifetime import Lifetime
 from trimaran_client.locks.block import ClaimBlock
+from trimaran_client.locks.claim_request import NO_ATTEMPT
 from trimaran_client.locks.deadline import responding_within
-from trimaran_client.locks.entering import NO_ATTEMPT
 from trimaran_client.locks.session import BaseSession, SessionClient
 from trimaran_client.locks.states import State
 from trimaran_client.outage import is_outage, retry_during_outage, until_known

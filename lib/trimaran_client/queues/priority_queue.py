@@ -16,7 +16,7 @@ from trimaran_client.base_client import BaseClient
 from trimaran_client.durations import seconds
 from trimaran_client.kinds import check_async
 from trimaran_client.named import Named
-from trimaran_client.queues.taking import QueuedValues
+from trimaran_client.queues.queued_values import QueuedValues
 from trimaran_client.requests import Get, Key, KeyLike, Put, encode_key, prefix_bounds
 from trimaran_client.timeouts import one_call
 

@@ -1,6 +1,6 @@
 """A queue of values in the store, for any number of processes. Each value is taken by exactly one of them.
 
-Compatible with Go's recipe.Queue: the keys are `{name}/{unique}`, in the order of their revisions. taking.py takes them.
+Compatible with Go's recipe.Queue: the keys are `{name}/{unique}`, in the order of their revisions. queued_values.py takes them.
 
 Source: etcd client/v3/experimental/recipes/queue.go, key.go.
 """
@@ -15,9 +15,9 @@ from trimaran_client.base_client import BaseClient
 from trimaran_client.durations import seconds
 from trimaran_client.kinds import check_async
 from trimaran_client.named import Named
-from trimaran_client.queues.taking import QueueBlocked as QueueBlocked
-from trimaran_client.queues.taking import QueuedValues
-from trimaran_client.queues.taking import QueueEmpty as QueueEmpty
+from trimaran_client.queues.queued_values import QueueBlocked as QueueBlocked
+from trimaran_client.queues.queued_values import QueuedValues
+from trimaran_client.queues.queued_values import QueueEmpty as QueueEmpty
 from trimaran_client.requests import Key, KeyLike, Put, encode_key
 from trimaran_client.system import SYSTEM
 from trimaran_client.timeouts import one_call

@@ -19,8 +19,8 @@ from trimaran_client.detached import undo_if_missed
 from trimaran_client.durations import seconds
 from trimaran_client.kinds import check_async
 from trimaran_client.locks.claim import Claim
+from trimaran_client.locks.claim_request import enter_unique_and_read
 from trimaran_client.locks.deadline import waiting_for
-from trimaran_client.locks.entering import enter_unique_and_read
 from trimaran_client.locks.session import BaseSession
 from trimaran_client.locks.waiting import read_again, until_deleted, until_put
 from trimaran_client.named import Named

@@ -14,8 +14,8 @@ from types import TracebackType
 from trimaran_client.durations import seconds
 from trimaran_client.kinds import check_async
 from trimaran_client.locks.claim import Claim
+from trimaran_client.locks.claim_request import enter_unique
 from trimaran_client.locks.deadline import waiting_for
-from trimaran_client.locks.entering import enter_unique
 from trimaran_client.locks.mutex import LockLost
 from trimaran_client.locks.session import BaseSession
 from trimaran_client.named import Named

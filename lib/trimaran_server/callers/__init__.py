@@ -1,4 +1,5 @@
-"""Clients inside a member that act as a caller: those of tasks, frontends and services. A part of the node.
+"""Clients inside a member that act as a caller: those of tasks, frontends and services.
 
-calls.py gives each call the caller's identity, and clients.py opens and closes a client.
+calls.py    gives each call the caller's identity
+clients.py  opens and closes a client
 """

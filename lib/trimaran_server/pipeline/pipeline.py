@@ -5,7 +5,7 @@ A row of the table of RPCs (api/services.py) describes each stage for one RPC, a
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from functools import partial
 from typing import Any, Final
 
@@ -17,19 +17,19 @@ from trimaran.api.learner_policy import LearnerMode
 from trimaran.api.needs import CALL, Needs
 from trimaran.api.policy import Change, Event, Outcome, Principal, Request
 from trimaran.api.rpc_spec import RpcSpec
-from trimaran.api.services import SPECS
+from trimaran.api.services import SPECS, highest_level
 from trimaran.member.access.authorization import AccessControl
 from trimaran.member.base.condition import Use
 from trimaran.member.base.quota import FairQuota
 from trimaran.member.base.steps import start
 from trimaran.state.machine import ApplyResult
+from trimaran.state.version import VERSIONS
 from trimaran_server.pipeline.admission import Check
 from trimaran_server.pipeline.call import KEY_OVERHEAD_BYTES, CallRecord, ServedCall
 from trimaran_server.pipeline.observer_port import Observers
 from trimaran_server.pipeline.single import SingleRequest, details_of, principal_of
 from trimaran_server.pipeline.stages import Stages, can_skip_stages, validate
 from trimaran_server.pipeline.streams import WAITING_BYTES_ALL_MAX, EndedStream, Messages
-from trimaran_server.pipeline.version import api_version
 from trimaran_server.pipeline.watches import WatchMessages
 
 #: `handle(call, request)` may raise ApiError, which ends the call. If the client sends a stream, it is `handle(call)`, and
@@ -215,3 +215,13 @@ def _stream_needs(spec: RpcSpec) -> Needs:
     needs = Needs(spec.path)
     needs.add(CALL)
     return needs
+
+
+def api_version(served: Collection[str]) -> str:
+    """The newest etcd minor version whose RPC paths are all in `served`, as "3.N.0", or "0.0.0".
+
+    Clients decide by it which RPCs to send, so it must never promise one that returns UNIMPLEMENTED.
+    The last number is this build's, if it has that level.
+    """
+    level, own = highest_level(served) or "0.0.0", VERSIONS[-1]
+    return str(own) if level == str(own._replace(level=0)) else level

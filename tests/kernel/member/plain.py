@@ -32,7 +32,7 @@ from trimaran_diagnostics.slow_log import SlowLogOptions
 from trimaran_memory.state import MemoryState
 from trimaran_server.pipeline.pipeline import Pipeline
 from trimaran_server.plugins.services.activity import NodeActivity
-from trimaran_server.plugins.services.host import serve_methods
+from trimaran_server.plugins.services.service_set import serve_methods
 from trimaran_server.services import auth as auth_service
 from trimaran_server.services import cluster, kv, lease, maintenance, watch
 

@@ -11,7 +11,7 @@ from trimaran.hooks.frontend import TlsFiles
 from trimaran.member.base.config import QUOTA_BYTES
 from trimaran.runtime.base.config import ConfigError, NodeConfig
 from trimaran.runtime.cluster.initial_cluster import checked_initial_cluster
-from trimaran_host.embedded.opening import make_config
+from trimaran_host.embedded.trio_node import make_config
 
 
 @pytest.mark.parametrize(

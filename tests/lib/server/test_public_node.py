@@ -12,7 +12,7 @@ from trimaran.api import messages as pb
 from trimaran.hooks.loader import Plugins
 from trimaran.hooks.log import QuietLog
 from trimaran.order import Entry, EntryKind, Role
-from trimaran_host.embedded.opening import client_of
+from trimaran_host.embedded.trio_node import client_of
 from trimaran_memory.state import MemoryState
 
 

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 import trio
 
 from trimaran.runtime.base.system import SYSTEM
-from trimaran_host.embedded.opening import client_of
+from trimaran_host.embedded.trio_node import client_of
 from trimaran_server.node import Node
 from trimaran_testing.sim.loop import SECOND_US
 from trimaran_testing.sim.plan_types import LAST_QUIET_US, PlannedClient

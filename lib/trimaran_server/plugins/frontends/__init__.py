@@ -1,1 +1,5 @@
-"""Runs a member's frontends (trimaran.hooks.frontend). A part of the node, loaded if it serves clients."""
+"""Runs a member's frontends (trimaran.hooks.frontend). Loaded only if it serves clients.
+
+selection.py     which frontend listens where
+frontend_set.py  all frontends of a node
+"""

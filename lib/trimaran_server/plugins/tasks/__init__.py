@@ -1,8 +1,8 @@
 """Runs a member's tasks (trimaran.hooks.tasks).
 
-opening.py  opens the plugins
-stalls.py   finds tasks that block the loop
-reports.py  logs their failures
-runner.py   starts, restarts and cancels one task
-host.py     all tasks of a node
+declarations.py  opens the plugins
+stalls.py        finds tasks that block the loop
+reports.py       logs their failures
+runner.py        starts, restarts and cancels one task
+task_set.py      all tasks of a node
 """

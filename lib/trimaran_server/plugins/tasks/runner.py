@@ -19,7 +19,7 @@ from trimaran_client.client import Client
 from trimaran_client.embedded.backend import EmbeddedBackend
 from trimaran_server.callers.calls import Caller, CallerCalls
 from trimaran_server.node import Node
-from trimaran_server.plugins.tasks.opening import OpenedTask
+from trimaran_server.plugins.tasks.declarations import OpenedTask
 from trimaran_server.plugins.tasks.reports import Reports
 from trimaran_server.plugins.tasks.stalls import Stalls
 from trimaran_support.journal import IS_ALONE_PATH, READ_PATH, SNAPSHOT_PATH, WITNESS_PATH

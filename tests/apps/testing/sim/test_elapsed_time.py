@@ -19,8 +19,8 @@ from trimaran.state.entry import Kind
 from trimaran.state.version import FLOOR, Version
 from trimaran_client.remote.endpoint import parse_endpoint
 from trimaran_client.remote.visits import Visits
-from trimaran_host.embedded.opening import client_of, make_config
 from trimaran_host.embedded.restoring import restore_snapshot
+from trimaran_host.embedded.trio_node import client_of, make_config
 from trimaran_testing.sim.computer import Computer
 from trimaran_testing.sim.node_plugins import EventLogger
 from trimaran_testing.sim.plan_types import Features

@@ -20,7 +20,7 @@ from trimaran_client.blocking.adapters import IteratorAdapter
 from trimaran_client.client import Client
 from trimaran_client.remote.connecting import RemoteClient, connect
 from trimaran_host.embedded.aio import open_node_asyncio
-from trimaran_host.embedded.opening import open_node
+from trimaran_host.embedded.trio_node import open_node
 
 #: Async context managers that a blocking method enters itself: users of threads never hold the object.
 ENTERED_IN_PLACE = {

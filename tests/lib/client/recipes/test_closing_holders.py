@@ -13,7 +13,7 @@ from tests.lib.client.ends import SOON_S
 from tests.lib.client.recipes.several import HOLDS
 from trimaran import recipes
 from trimaran_client import ClientClosed, workers
-from trimaran_client.blocking import holding
+from trimaran_client.blocking import blocks as holding
 from trimaran_client.queues.delivery import Delivery
 from trimaran_client.system import SYSTEM
 

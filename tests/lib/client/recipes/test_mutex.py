@@ -12,7 +12,7 @@ import pytest
 from tests.lib.client.ends import SOON_S, End
 from tests.lib.client.recipes.several import SHORTEST_TTL_S, clients, keys, until_keys
 from trimaran_client import Client, Delete, EventKind, Key, Put
-from trimaran_client.locks.entering import enter
+from trimaran_client.locks.claim_request import enter
 from trimaran_client.locks.mutex import LockLost, Mutex
 from trimaran_client.locks.session import SessionLost
 

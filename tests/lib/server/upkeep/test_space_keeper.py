@@ -12,7 +12,7 @@ import trimaran
 from tests.servers import free_port
 from trimaran import errors
 from trimaran.runtime.base.waiting import wait_for
-from trimaran_host.embedded.opening import client_of, make_config
+from trimaran_host.embedded.trio_node import client_of, make_config
 from trimaran_server import node as server
 from trimaran_server.lifecycle import open_node as open_server
 from trimaran_server.upkeep import history_policy, history_stage

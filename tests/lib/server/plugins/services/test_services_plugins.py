@@ -17,7 +17,7 @@ from trimaran.hooks.services import ServiceMethod, ServicesPlugin
 from trimaran.member.base.config import MemberConfig
 from trimaran.mvcc.store import SLICE_KEYS
 from trimaran.runtime.base.config import NodeConfig
-from trimaran_server.plugins.services.opening import open_services
+from trimaran_server.plugins.services.methods import open_services
 
 PATH = "/example.Service/Method"
 PUT, RANGE = "/etcdserverpb.KV/Put", "/etcdserverpb.KV/Range"

@@ -14,10 +14,10 @@ from trimaran_server.node import Node
 from trimaran_server.pipeline.pipeline import Pipeline
 from trimaran_server.plugins.services.activity import NodeActivity
 from trimaran_server.plugins.services.calls import hosted
-from trimaran_server.plugins.services.opening import open_services
+from trimaran_server.plugins.services.methods import open_services
 
 
-class ServiceHost:
+class ServiceSet:
     """Opens the configured plugins, and raises PluginError."""
 
     def __init__(self, config: NodeConfig, plugins: Plugins, log: Logger) -> None:

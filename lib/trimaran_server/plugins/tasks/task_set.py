@@ -8,12 +8,12 @@ import trio
 
 from trimaran.metrics.family import Family, FamilyKind, checked_family, labelled
 from trimaran_server.node import Node
-from trimaran_server.plugins.tasks.opening import OpenedTask
+from trimaran_server.plugins.tasks.declarations import OpenedTask
 from trimaran_server.plugins.tasks.runner import Runner
 from trimaran_server.plugins.tasks.stalls import Stalls
 
 
-class TaskHost:
+class TaskSet:
     """Create it before the member applies an entry."""
 
     def __init__(self, tasks: Sequence[OpenedTask], node: Node) -> None:

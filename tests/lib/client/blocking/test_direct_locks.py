@@ -24,7 +24,7 @@ def independent_of_time(monkeypatch):
     monkeypatch.setattr(spare_leases, "_note_use", lambda *_: True)
     monkeypatch.setattr(spare_leases, "REUSE_S_MAX", TTL_S)
     monkeypatch.setattr(block, "UNWATCHED_S", TTL_S)
-    monkeypatch.setattr("trimaran_client.blocking.claiming.GRACE_S", SOON_S)
+    monkeypatch.setattr("trimaran_client.blocking.direct_locks.GRACE_S", SOON_S)
 
 
 @pytest.fixture

@@ -21,7 +21,7 @@ class _FollowsAuth(Protocol):
     def auth_changed(self) -> None: ...
 
 
-class FrontendHost:
+class FrontendSet:
     """Raises ConfigError, FrontendError or PluginError for settings that cannot work."""
 
     def __init__(self, config: NodeConfig, plugins: Plugins) -> None:

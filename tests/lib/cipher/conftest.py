@@ -1,0 +1,1 @@
+from tests.plugins.storage.encrypted.conftest import key_file  # noqa: F401
