@@ -80,10 +80,9 @@ def parts_with(names):
         listed = [
             line.partition("::")[0] for line in (TESTS / list_name).read_text().splitlines() if line.startswith("tests")
         ]
-        if any(
-            file.startswith(tuple(listed)) or (part == "macos" and file.startswith(("tests/plugins/", "tests/lib/")))
-            for file in files
-        ):
+        if part == "macos":
+            listed += ["tests/lib/", "tests/plugins/"]
+        if any(file.startswith(tuple(listed)) for file in files):
             parts.add(part)
     return parts
 

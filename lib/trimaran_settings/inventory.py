@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any, Final
 
-import trimaran
+from trimaran import __version__
 from trimaran.hooks.loader import GivenName, Plugins
 from trimaran.hooks.transport import UNIX, scheme_of
 from trimaran.hooks.wrapper import WrapperPlugin
@@ -16,7 +16,7 @@ from trimaran_settings.plugin_options import OPTION_KINDS
 from trimaran_settings.preflight import selected_plugins
 from trimaran_settings.protections import name_of
 
-_BUILT_IN: Final = f"{OWN_PACKAGE} {trimaran.__version__}"
+_BUILT_IN: Final = f"{OWN_PACKAGE} {__version__}"
 
 
 def plugin_inventory(config: NodeConfig, plugins: Plugins) -> dict[str, str]:

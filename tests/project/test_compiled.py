@@ -52,9 +52,10 @@ def test_listed_modules_exist(pattern: str) -> None:
 
 def hook(tmp_path: Path) -> CompileHook:
     """The build hook as hatchling creates it, for a project with one small package."""
-    (tmp_path / "small").mkdir(exist_ok=True)
-    (tmp_path / "small" / "__init__.py").write_text("")
-    config = SimpleNamespace(packages=["small"])
+    package = tmp_path / "lib" / "trimaran_small"
+    package.mkdir(parents=True, exist_ok=True)
+    (package / "__init__.py").write_text("")
+    config = SimpleNamespace(sources=["lib"])
     return CompileHook(str(tmp_path), {}, config, None, str(tmp_path), "wheel", Application())
 
 

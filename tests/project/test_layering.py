@@ -1,4 +1,4 @@
-"""The layers of the kernel and the packages around it: which may import which. docs/design.md has the diagram."""
+"""The four folders of the source, their packages and the kernel's layers: which may import which. See docs/design.md."""
 
 from __future__ import annotations
 
@@ -9,42 +9,47 @@ import tomllib
 from collections.abc import Iterable, Iterator
 from functools import cache
 from graphlib import TopologicalSorter
-from itertools import pairwise
 from pathlib import Path
 
 import pytest
 
-from tests.build import REPOSITORY
+from tests.build import PACKAGES, REPOSITORY, SOURCE_FOLDERS, source_files
 from tests.public import expand, public_names, resolve
 
-KERNEL = REPOSITORY / "kernel" / "trimaran"
-PLUGINS = {path.parent.name: path.parent for path in sorted(REPOSITORY.glob("plugins/*/trimaran_*/__init__.py"))}
-#: The packages, but with each part of the node in place of trimaran_server: a part has its own libraries.
-UNITS = {name: path for name, path in PLUGINS.items() if name != "trimaran_server"} | {
-    f"trimaran_server.{path.stem}": path
-    for path in sorted(PLUGINS["trimaran_server"].glob("[!_]*"))
-    if path.suffix in ("", ".py")
-}
+KERNEL = PACKAGES["trimaran"]
+SERVER = PACKAGES["trimaran_server"]
+AROUND = {name: path for name, path in PACKAGES.items() if path != KERNEL}
+#: The one exception to the order of the folders: these files only forward public names, such as `trimaran.open_store`.
+FORWARDING = [
+    KERNEL / name
+    for name in (
+        "__init__.pyi",
+        "__main__.py",
+        "client.py",
+        "client.pyi",
+        "errors.py",
+        "node.pyi",
+        "recipes.py",
+        "recipes.pyi",
+    )
+]
+FRONTS = ("trimaran.client", "trimaran.errors", "trimaran.node", "trimaran.recipes")
 
 #: Lowest first: a layer may import itself and those before it.
 LAYERS = ("api", "metrics", "order", "raft", "mvcc", "state", "member", "hooks", "disk", "runtime")
 #: The packages that have a map in each `__init__.py`.
-MAPPED = (KERNEL / "member", KERNEL / "runtime", PLUGINS["trimaran_client"], PLUGINS["trimaran_host"])
+MAPPED = (KERNEL / "member", KERNEL / "runtime", SERVER, PACKAGES["trimaran_client"], PACKAGES["trimaran_host"])
+#: The exceptions, whose `__init__.py` is the service itself.
+UNMAPPED = (SERVER / "services" / "auth", SERVER / "services" / "maintenance")
 #: The code around a node that runs in a program's own process.
 IN_PROGRAMS = [
-    PLUGINS["trimaran_client"],
-    *(PLUGINS["trimaran_host"] / each for each in ("starting", "embedded", "shared")),
+    PACKAGES["trimaran_client"],
+    *(PACKAGES["trimaran_host"] / each for each in ("starting", "embedded", "shared")),
 ]
-#: The main packages around the kernel, lowest first.
-ORDER = ("client", "parts", "settings", "tools", "backup", "host", "testing", "cli")
 #: The layers without I/O. They must not import WORLD.
 PURE = LAYERS[:7]
-#: Modules of `trimaran` that only give the client and the command line their public paths.
-FACADES = {"__main__.py", "client.py", "errors.py", "recipes.py"}
-CLIENT_PATHS = ("trimaran.client", "trimaran.errors", "trimaran.recipes")
 ENTRY_POINTS = tomllib.loads((REPOSITORY / "pyproject.toml").read_text())["project"]["entry-points"]
-#: The folders in plugins/ that are not named after a kind of plugin, and those that have two related kinds.
-NOT_KINDS = {"client", "parts", "support", "testing"}
+#: The folders in plugins/ that have two related kinds.
 KINDS_IN = {"auth": ["auth", "authorizer"], "storage": ["storage", "wrapper"]}
 
 #: Internals that every built-in plugin may import, although they are not offered to others: the modules directly in
@@ -52,12 +57,10 @@ KINDS_IN = {"auth": ["auth", "authorizer"], "storage": ["storage", "wrapper"]}
 SHARED_PACKAGES = ("trimaran.api", "trimaran.disk", "trimaran.hooks", "trimaran_support")
 SHARED_MODULES = ("trimaran.node", "trimaran_tools")
 
-_PART = "a part of the node"
 _FORMATS = "reads or writes the kernel's stored formats"
 #: The modules and packages that may use the kernel's internals, each with its reason.
 INSIDERS = {
-    **{name: _PART for name in UNITS if name.startswith("trimaran_server.")},
-    "trimaran_server.self_signed": _PART,
+    "trimaran_server": "makes a node of the kernel's replica",
     "trimaran_settings.preflight": "opens the plugins as a starting node does",
     "trimaran_testing.sim": "the simulator replaces the node's clock, threads and disk, and checks its internal state",
     "trimaran_host.closed_store": _FORMATS,
@@ -80,37 +83,29 @@ INSIDERS = {
     "trimaran_tools.state_digest": _FORMATS,
     "trimaran_tools.stored_state": _FORMATS,
 }
-PARTS = [insider for insider, reason in INSIDERS.items() if reason == _PART]
-#: For each package, the others whose internal modules it may import. Apart from the first two, none is a plugin.
+#: For each package, the others whose internal modules it may import.
 LIBRARIES = {
-    # Its own HTTP/2, which is a separate package only because the client shares it.
-    "trimaran_etcd": {"trimaran_h2"},
-    # The `trimaran` program itself: the command line of all these packages, and the host of command plugins.
-    "trimaran_cli": {
-        "trimaran_backup", "trimaran_client", "trimaran_diagnostics", "trimaran_encrypted", "trimaran_settings",
-        "trimaran_console", "trimaran_etcd", "trimaran_host", "trimaran_nacl", "trimaran_policy", "trimaran_testing",
-        "trimaran_tools",
-    },
-    "trimaran_server.callers": {"trimaran_client"},
     "trimaran_client": {"trimaran_h2"},
+    "trimaran_server": {"trimaran_client", "trimaran_snapshot"},
+    "trimaran_settings": {"trimaran_server"},
+    "trimaran_tools": {"trimaran_cipher", "trimaran_server", "trimaran_snapshot"},
+    # These plugins share code of their own through a library: HTTP/2 with the client, and the cipher with the tools.
+    "trimaran_etcd": {"trimaran_h2"},
+    "trimaran_encrypted": {"trimaran_cipher"},
+    "trimaran_backup": {"trimaran_cipher"},
     "trimaran_django": {"trimaran_client"},
     "trimaran_host": {
-        "trimaran_backup", "trimaran_client", "trimaran_etcd", "trimaran_server.shared_log", "trimaran_settings", "trimaran_tools",
+        "trimaran_backup", "trimaran_client", "trimaran_etcd", "trimaran_server", "trimaran_settings", "trimaran_tools",
     },
-    "trimaran_server.metrics": {"trimaran_server.upkeep"},
-    "trimaran_server.services.maintenance": {"trimaran_snapshot", "trimaran_server.upkeep"},
-    "trimaran_server.assembly": {*PARTS, "trimaran_support"},
-    "trimaran_server.plugins.services": {"trimaran_server.callers", "trimaran_client"},
-    "trimaran_settings": {"trimaran_server.assembly", "trimaran_server.plugins.frontends"},
-    "trimaran_server.shared_log": {"trimaran_server.upkeep"},
-    "trimaran_server.plugins.tasks": {"trimaran_server.callers", "trimaran_client", "trimaran_server.services.maintenance"},
     "trimaran_testing": {
-        "trimaran_backup", "trimaran_client", "trimaran_encrypted", "trimaran_etcd", "trimaran_settings",
-        "trimaran_h2", "trimaran_host", "trimaran_server.shared_log", "trimaran_tools",
+        "trimaran_backup", "trimaran_cipher", "trimaran_client", "trimaran_etcd", "trimaran_h2",
+        "trimaran_host", "trimaran_server", "trimaran_settings", "trimaran_tools",
     },
-    "trimaran_tools": {
-        "trimaran_encrypted", "trimaran_lmdb", "trimaran_server.assembly", "trimaran_segments", "trimaran_server.plugins.services",
-        "trimaran_server.shared_log", "trimaran_snapshot", "trimaran_sqlite",
+    # The command line of all these packages.
+    "trimaran_cli": {
+        "trimaran_backup", "trimaran_cipher", "trimaran_client", "trimaran_console", "trimaran_diagnostics",
+        "trimaran_etcd", "trimaran_host", "trimaran_lmdb", "trimaran_nacl", "trimaran_policy", "trimaran_segments",
+        "trimaran_settings", "trimaran_sqlite", "trimaran_testing", "trimaran_tools",
     },
 }  # fmt: skip
 WORLD = {
@@ -158,7 +153,7 @@ def test_layer_imports_only_lower_layers(layer: str) -> None:
 
 @pytest.mark.parametrize(
     "folder",
-    [*(KERNEL / layer for layer in PURE), PLUGINS["trimaran_h2"], PLUGINS["trimaran_etcd"] / "h2"],
+    [*(KERNEL / layer for layer in PURE), PACKAGES["trimaran_h2"], PACKAGES["trimaran_etcd"] / "h2"],
     ids=lambda path: path.name,
 )
 def test_pure_code_imports_no_io(folder: Path) -> None:
@@ -167,12 +162,12 @@ def test_pure_code_imports_no_io(folder: Path) -> None:
 
 @pytest.mark.parametrize("duty", ["auto_compaction", "corruption", "promotion", "reach", "space_alarm", "verdict"])
 def test_duty_imports_no_io(duty: str) -> None:
-    assert not [name for name in imports(UNITS["trimaran_server.upkeep"] / f"{duty}.py") if name.split(".")[0] in WORLD]
+    assert not [name for name in imports(SERVER / "upkeep" / f"{duty}.py") if name.split(".")[0] in WORLD]
 
 
 @pytest.mark.parametrize("module", ["decision", "terms"])
 def test_decisions_of_a_shared_store_import_no_io(module: str) -> None:
-    names = imports(PLUGINS["trimaran_host"] / "shared" / f"{module}.py")
+    names = imports(PACKAGES["trimaran_host"] / "shared" / f"{module}.py")
     assert not [name for name in names if name.split(".")[0] in {*WORLD, "pathlib", "trimaran_client"}]
 
 
@@ -195,7 +190,7 @@ def test_client_logs_only_through_its_relay() -> None:
 
 def test_only_its_plugin_and_the_simulator_import_raft() -> None:
     """All other code uses the interfaces in trimaran.order, so that another consensus can replace Raft."""
-    for path, name in imported(KERNEL) + imported(REPOSITORY / "plugins"):
+    for path, name in [each for folder in PACKAGES.values() for each in imported(folder)]:
         if layer_of(name) == "raft":
             assert {"raft", "trimaran_raft", "sim"} & set(path.parts), f"{path} imports {name}"
 
@@ -204,40 +199,73 @@ def test_only_its_plugin_and_the_simulator_import_raft() -> None:
 def fronts() -> dict[str, str]:
     """For each name that a stub re-exports lazily, such as trimaran.node.check_plugins: where it comes from."""
     found = {}
-    for stub in [*KERNEL.rglob("*.pyi"), *REPOSITORY.glob("plugins/*/trimaran_*/**/*.pyi")]:
-        module = f"{package_name(stub.parent)}.{stub.stem}".removesuffix(".__init__")
+    for stub in source_files("*.pyi"):
+        module = module_of(stub)
         found |= {f"{module}.{name.rpartition('.')[2]}": name for name in imports(stub)}
     return found
 
 
-def package_behind(name: str) -> str:
-    if is_below(name, CLIENT_PATHS):
-        return "trimaran_client"
-    return package_behind(fronts()[name]) if fronts().get(name, name) != name else name.split(".")[0]
+def home_of(name: str) -> str:
+    """The name behind a public one: trimaran_host.shared.store.open_store for trimaran.open_store."""
+    module, _, last = name.rpartition(".")
+    if name in fronts():
+        return name if fronts()[name] == name else home_of(fronts()[name])
+    if f"{module}.*" in fronts():
+        return home_of(fronts()[f"{module}.*"].replace("*", last))
+    return f"trimaran_client.errors.{last}" if module == "trimaran.errors" else name
 
 
-def test_packages_import_each_other_in_one_order() -> None:
-    """Delayed imports count, and so do those through a public front such as `trimaran.client`."""
-    uses = {
-        package: {package_behind(name) for _, name in imported(folder)} & PLUGINS.keys() - {package}
-        for package, folder in PLUGINS.items()
-    }
-    for lower, higher in pairwise(ORDER):
-        uses[f"trimaran_{higher}"].add(f"trimaran_{lower}")
-    assert set(TopologicalSorter(uses).static_order()) == PLUGINS.keys()  # or CycleError, which lists the cycle
+def packages_used_by(path: Path) -> set[str]:
+    return {home_of(name).partition(".")[0] for name in imports(path)} & PACKAGES.keys()
 
 
-def test_kernel_imports_no_plugin() -> None:
-    assert not [
-        (path, name)
-        for path, name in imported(KERNEL)
-        if name.split(".")[0] in PLUGINS and not (path.name in FACADES and path.parent.name == "trimaran")
+def folder_of(package: str) -> str:
+    return PACKAGES[package].relative_to(REPOSITORY).parts[0]
+
+
+def files_of(package: str) -> list[Path]:
+    return [
+        path for path in PACKAGES[package].rglob("*.py*") if path.suffix in (".py", ".pyi") and path not in FORWARDING
     ]
 
 
+def test_name_is_traced_through_the_public_fronts() -> None:
+    assert home_of("trimaran.open_store") == "trimaran_host.shared.store.open_store"
+    assert home_of("trimaran.client.KeyValue").startswith("trimaran_client.")
+
+
+@pytest.mark.parametrize("package", PACKAGES)
+def test_package_imports_only_from_its_own_folder_and_those_before_it(package: str) -> None:
+    """Delayed and type-only imports count, and so do those through a public front such as `trimaran.client`."""
+    allowed = SOURCE_FOLDERS[: SOURCE_FOLDERS.index(folder_of(package)) + 1]
+    found = [(path, used) for path in files_of(package) for used in packages_used_by(path)]
+    assert not [(path, used) for path, used in found if folder_of(used) not in allowed]
+
+
+@pytest.mark.parametrize("path", FORWARDING, ids=lambda path: path.name)
+def test_forwarding_file_defines_nothing(path: Path) -> None:
+    assert not [
+        node for node in ast.walk(ast.parse(path.read_text())) if isinstance(node, ast.FunctionDef | ast.ClassDef)
+    ]
+
+
+@pytest.mark.parametrize("folder", ["kernel", "lib"])
+def test_code_before_the_plugins_imports_names_from_their_homes(folder: str) -> None:
+    found = [(path, name) for path, name in imported(REPOSITORY / folder) if REPOSITORY / path not in FORWARDING]
+    assert not [(path, name) for path, name in found if name == "trimaran" or is_below(name, FRONTS)]
+
+
+def test_packages_have_no_cycle() -> None:
+    uses = {
+        package: {used for path in files_of(package) for used in packages_used_by(path)} - {package}
+        for package in PACKAGES
+    }
+    assert set(TopologicalSorter(uses).static_order()) == PACKAGES.keys()  # or CycleError, which lists the cycle
+
+
 def module_of(path: Path) -> str:
-    """The name of a file below plugins/KIND/."""
-    return ".".join(path.with_suffix("").parts[2:])
+    path = REPOSITORY / path
+    return f"{package_name(path.parent)}.{path.stem}".removesuffix(".__init__")
 
 
 def is_below(name: str, parents: Iterable[str]) -> bool:
@@ -251,56 +279,47 @@ def shared_names() -> frozenset[str]:
     for package in SHARED_PACKAGES:
         found = pkgutil.iter_modules(resolve(package).__path__, f"{package}.")
         modules += [module.name for module in found if not module.ispkg and module.name not in INSIDERS]
-    return public_names().union(*map(expand, modules))
+    names = public_names().union(*map(expand, modules))
+    return names.union(map(home_of, names))
 
 
 def kernel_internals(package: str) -> list[tuple[str, str]]:
     """(module, name) for the package's imports from the kernel's layers that are not shared."""
     return [
         (module_of(path), name)
-        for path, name in imported(UNITS[package])
+        for path, name in imported(AROUND[package])
         if layer_of(name) and name not in shared_names()
     ]
 
 
-@pytest.mark.parametrize("package", UNITS)
+@pytest.mark.parametrize("package", AROUND)
 def test_package_imports_internals_only_from_its_libraries(package: str) -> None:
-    others = UNITS.keys() - {package} - LIBRARIES.get(package, set())
-    found = imported(UNITS[package])
+    others = AROUND.keys() - {package} - LIBRARIES.get(package, set())
+    found = imported(AROUND[package])
     assert not [(path, name) for path, name in found if is_below(name, others) and name not in shared_names()]
 
 
-@pytest.mark.parametrize("package", UNITS)
+@pytest.mark.parametrize("package", AROUND)
 def test_only_insiders_import_internals_of_the_kernel(package: str) -> None:
     assert not [(module, name) for module, name in kernel_internals(package) if not is_below(module, INSIDERS)]
 
 
 @pytest.mark.parametrize("insider", INSIDERS)
 def test_insider_needs_its_exemption(insider: str) -> None:
-    package = next(unit for unit in UNITS if is_below(insider, [unit]))
+    package = insider.partition(".")[0]
     assert any(is_below(module, [insider]) for module, _ in kernel_internals(package))
 
 
-def test_parts_are_those_that_the_kernel_loads() -> None:
-    assert ENTRY_POINTS["trimaran.kernel"] == {"parts": "trimaran_server.assembly:PARTS"}
-    loaded = ["trimaran_server.assembly", *(name for _, name in imported(UNITS["trimaran_server.assembly"]))]
-    assert not [part for part in PARTS if not any(is_below(name, [part]) for name in loaded)]
-
-
-def test_map_of_the_parts_is_complete() -> None:
-    rows = re.findall(r"(?m)^(\w+)(?:\.py|/)  ", (PLUGINS["trimaran_server"] / "__init__.py").read_text())
-    assert {f"trimaran_server.{row}" for row in rows} == UNITS.keys() - PLUGINS.keys()
+@pytest.mark.parametrize("package", LIBRARIES)
+def test_package_needs_each_of_its_libraries(package: str) -> None:
+    internals = {name.partition(".")[0] for _, name in imported(AROUND[package]) if name not in shared_names()}
+    assert not LIBRARIES[package] - internals
 
 
 def test_plugins_have_no_exemptions() -> None:
-    groups = [points for group, points in ENTRY_POINTS.items() if re.match(r"trimaran\.(?!kernel)", group)]
-    plugins = {re.split("[.:]", target)[0] for points in groups for target in points.values()}
+    plugins = {package for package in PACKAGES if folder_of(package) == "plugins"}
     assert not [insider for insider in INSIDERS if is_below(insider, plugins)]
-    assert plugins & LIBRARIES.keys() == {"trimaran_etcd", "trimaran_cli"}
-
-
-def test_layers_do_not_import_the_public_front() -> None:
-    assert not [(path, name) for path, name in imported(KERNEL) if is_below(name, ["trimaran.node"])]
+    assert plugins & LIBRARIES.keys() == {"trimaran_etcd", "trimaran_encrypted", "trimaran_backup"}
 
 
 def test_no_test_module_imports_another() -> None:
@@ -315,7 +334,7 @@ def is_test_module(name: str) -> bool:
 
 def test_client_imports_no_server_code() -> None:
     """The exception is `embedded`, which calls a node."""
-    for path, name in imported(PLUGINS["trimaran_client"]):
+    for path, name in imported(PACKAGES["trimaran_client"]):
         if path.parent.name != "embedded":
             assert layer_of(name) in ("api", None) or name.startswith(("trimaran.disk.fsync", "trimaran.disk.forks")), (
                 f"{path} imports {name}"
@@ -331,7 +350,7 @@ def package_name(folder: Path) -> str:
 
 @pytest.mark.parametrize(
     "package",
-    [path.parent for root in MAPPED for path in sorted(root.rglob("__init__.py"))],
+    [path.parent for root in MAPPED for path in sorted(root.rglob("__init__.py")) if path.parent not in UNMAPPED],
     ids=package_name,
 )
 def test_map_of_a_package_is_complete_and_each_row_imports_only_those_above_it(package: Path) -> None:
@@ -347,13 +366,9 @@ def test_map_of_a_package_is_complete_and_each_row_imports_only_those_above_it(p
             assert is_below(name, [f"{prefix}.{each}" for each in above]), f"{path}: {name}"
 
 
-def test_client_does_not_import_itself_by_its_public_paths() -> None:
-    assert not [(path, name) for path, name in imported(PLUGINS["trimaran_client"]) if is_below(name, CLIENT_PATHS)]
-
-
-@pytest.mark.parametrize("folder", sorted({path.parent.name for path in PLUGINS.values()} - NOT_KINDS))
+@pytest.mark.parametrize("folder", sorted(path.name for path in (REPOSITORY / "plugins").iterdir()))
 def test_folder_of_a_kind_has_exactly_the_plugins_of_that_kind(folder: str) -> None:
     targets = [each for kind in KINDS_IN.get(folder, [folder]) for each in ENTRY_POINTS[f"trimaran.{kind}"].values()]
-    assert {name for name, path in PLUGINS.items() if path.parent.name == folder} == {
+    assert {name for name, path in PACKAGES.items() if path.parent.name == folder} == {
         each.split(".")[0] for each in targets
     }

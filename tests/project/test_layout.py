@@ -24,7 +24,7 @@ def test_every_test_is_in_one_of_the_top_folders():
 
 def test_folders_of_source_tests_are_named_after_packages():
     folders = {folder for top in SOURCE_FOLDERS for folder in folders_with_tests(TESTS / top)}
-    assert not folders - set(mirrored_packages())
+    assert not folders - {*SOURCE_FOLDERS, *mirrored_packages()}
 
 
 def test_every_kind_of_plugin_has_a_folder():
