@@ -17,7 +17,7 @@ from trimaran_cli import scaffold
 @pytest.fixture(scope="module")
 def templates(tmp_path_factory: pytest.TempPathFactory) -> Path:
     release = released_build(tmp_path_factory.mktemp("release") / "checkout")
-    return release / "apps/cli/trimaran_cli/templates"
+    return release / "plugins/commands/trimaran_cli/templates"
 
 
 @pytest.mark.long

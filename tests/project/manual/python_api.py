@@ -82,7 +82,10 @@ def exported(package: str, stub: str = "__init__.pyi") -> Definitions:
     """The names that a lazily imported package lists in its stub."""
     tree = ast.parse(Path(str(find(package).filepath)).with_name(stub).read_text(encoding="utf-8"))
     imports = [node for node in tree.body if isinstance(node, ast.ImportFrom)]
-    found = [find(f"{node.module}.{name.name}") for node in imports for name in node.names]
+    found = []
+    for node in imports:
+        names = [name.name for name in node.names]
+        found += exported(node.module) if names == ["*"] else [find(f"{node.module}.{name}") for name in names]
     return [each for each in found if not each.is_module]
 
 

@@ -173,7 +173,7 @@ def _entries_below(package: str) -> Iterator[str]:
 
 def _client() -> Iterator[str]:
     """Functions first, and the blocking variants last. `NodeSettings` is the page of settings."""
-    names = [each for each in exported("trimaran_client") if each.name != "NodeSettings"]
+    names = [each for each in exported("trimaran", "client.pyi") if each.name != "NodeSettings"]
     names += [each for each in exported("trimaran_client.blocking") if each not in names]
     yield from described(
         sorted(names, key=lambda each: (not each.is_function, "Blocking" in each.name, each.name != "Client"))
@@ -183,9 +183,8 @@ def _client() -> Iterator[str]:
 
 
 def _recipes() -> Iterator[str]:
-    names = [
-        each for each in exported("trimaran_client.recipes") if each.name != "Claim"
-    ]  # only the recipes make claims
+    # Only the recipes make claims.
+    names = [each for each in exported("trimaran", "recipes.pyi") if each.name != "Claim"]
     return described(sorted(names, key=lambda each: "blocking" in each.name.lower()))
 
 
