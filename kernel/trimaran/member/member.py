@@ -55,10 +55,10 @@ from trimaran.state.machine import ApplyResult, Machine
 from trimaran.state.membership import decode_change
 from trimaran.state.version import Version
 
-#: Watches of all streams; a watch with long bounds counts as several (services/watch.py). When the limit is reached,
+#: Watches of all streams; a watch with long bounds counts as several (in the Watch service). When the limit is reached,
 #: streams with more than an equal share are refused.
 WATCHES_MAX: Final = 262_144
-#: Keepalives of all streams that may wait for a response; 10,000 of one stream (services/lease.py).
+#: Keepalives of all streams that may wait for a response; 10,000 of one stream (in the Lease service).
 RENEWALS_ALL_MAX: Final = 100_000
 #: Bytes of new records that count as one more unsaved change.
 CHANGE_BYTES: Final = 512

@@ -8,7 +8,7 @@ links.
 
 Order. The log is durable before anything is applied. The state store may lag behind: its batches contain their applied
 index, and the log is kept until the state is synced up to it. Failures. If a store fails, the replica ends: nothing is
-retried, all waiting requests get an error, and `run` raises. Only a damaged state is repaired (engine.Recovery).
+retried, all waiting requests get an error, and `open_replica` raises. Only a damaged state is repaired (cluster/recovery.py).
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ from trimaran.order import SnapshotMeta
 from trimaran.runtime.access.auth import make_providers, open_plugins
 from trimaran.runtime.access.passwords import OpenedPlugins
 from trimaran.runtime.access.policy import Policies
-from trimaran.runtime.base.config import NodeConfig
+from trimaran.runtime.base.config import AUTO, ConfigError, NodeConfig
 from trimaran.runtime.base.host import TrioHost
 from trimaran.runtime.base.waiting import wait_for
 from trimaran.runtime.cluster.engine import Engine
@@ -65,6 +65,11 @@ _STOP_S = 5.0
 _EXPIRE_AT_OPEN_S = 10.0
 #: A tick of a busy member may be this late. Any further delay does not count against leases.
 _USUAL_LATENESS_S = 0.1
+#: Settings that are off by default, and that only the server implements.
+_FOR_THE_SERVER = (
+    *("admission", "observers", "services", "tasks"),
+    *("auto_compaction_retention", "remove_dead_members_after", "state_cache_dir", "auto_tls", "peer_auto_tls"),
+)
 _QUORUM_ADVICE = "this member waits for a quorum: start the other members"
 
 
@@ -406,12 +411,15 @@ async def opened_stores(config: NodeConfig, plugins: Plugins, log: Logger) -> As
 async def open_replica(
     config: NodeConfig, plugins: Plugins, stores: Stores, policies: Policies, engine: Engine | None = None
 ) -> AsyncIterator[Replica]:
-    """Open the auth and transport plugins, and load, found or join the member. By default, its order is a consensus.
+    """Open the auth and transport plugins, and load, found or join the member.
+
+    Without `engine`, the replica runs alone, and refuses settings that only the server implements. The server passes an
+    engine, whose `configure` it has called before it opened the stores.
 
     The body calls `start`, and for a clean end `stop`. Raises a StartupError before the body. If a store fails, the body is
     cancelled and NodeError is raised. Exceptions of the body are raised unchanged.
     """
-    log, engine = policies.log, engine or ConsensusEngine()
+    log, engine = policies.log, engine or _engine_without_server(config, plugins)
     auth = open_plugins(config, plugins, log, policies)
     initial = [KnownPeer(0, url) for urls in config.initial_peer_urls().values() for url in urls]
     peers = Peers(config, plugins, log, initial if config.clustered else ())
@@ -435,6 +443,16 @@ async def open_replica(
         raise _only(group) from None
     finally:
         peers.close()
+
+
+def _engine_without_server(config: NodeConfig, plugins: Plugins) -> Engine:
+    """Raises ConfigError for a check, an audit log, a backup or the like, which would silently not run."""
+    is_set = {name: bool(getattr(config, name)) for name in _FOR_THE_SERVER}
+    is_set["order"] = not plugins.order(config.order).open_consensus
+    is_set["initial_cluster_state"] = config.initial_cluster_state == AUTO
+    if names := [name for name in is_set if is_set[name]]:
+        raise ConfigError(f"a replica alone cannot follow its setting of {', '.join(names)}: open a node instead")
+    return ConsensusEngine()
 
 
 def _only(group: BaseExceptionGroup[BaseException]) -> BaseException:

@@ -19,9 +19,9 @@ have the examples. The others are for an async one.
     copy_blocking                             copy a prefix to another store
     save_snapshot_blocking, restore_snapshot  save the store to a file, and make a new one from it
 
-The rest of this text is for contributors. The names are listed in `__init__.pyi`, and the blocking
-ones in trimaran/recipes.pyi. Each is imported on first use, because restoring a snapshot imports the
-kernel and a queue does not.
+The rest of this text is for contributors. The names are listed in `__init__.pyi`, and imported on
+first use. The blocking ones are defined in trimaran_client.blocking. trimaran/recipes.pyi adds those
+that read and restore snapshots.
 
 rwmutex.py          a lock for many readers or one writer
 barrier.py          clients wait while a key exists

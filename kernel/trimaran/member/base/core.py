@@ -58,7 +58,7 @@ class MemberCore:
         self.used_bytes = 0
         self.condition = Condition.SERVING
         self.gate = config.write_gate or WriteGate()
-        #: Clear it before the keys or the condition change: see pipeline/direct_reads.py.
+        #: Clear it before the keys or the condition change: see trimaran_server/pipeline/direct_reads.py.
         self.published: list[list[dict[bytes, bytes]]] = []
         #: Why the state must not be used, until a repair has taken over.
         self.failure: BaseException | None = None

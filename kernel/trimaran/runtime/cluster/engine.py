@@ -61,7 +61,7 @@ class PeerExchange(Protocol):
 
 
 class Engine(Protocol):
-    """One for each replica, which calls `configure`, `start` and `connect` once each, in this order."""
+    """One for each replica. The server calls `configure`, and then the replica `start` and `connect`, once each."""
 
     #: Whether the member stores its own copy of the data, which can become corrupt.
     stores_data: bool
