@@ -15,5 +15,5 @@ self_signed.py  the certificates of --auto-tls
 node.py         a replica with all of these
 plugins/        runs the frontends, services plugins and tasks of a node
 lifecycle.py    opens, runs and closes a node
-public.py       the same, with only its public interface
+public.py       `open_node`, which shows only a node's public interface
 """

@@ -1,4 +1,4 @@
-"""The failures that end a node: each is logged with its next step, and the first is raised by the node's loop."""
+"""The failures that end a replica: each is logged with its next step, and the first is raised by the replica's loop."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ class Failures:
             self.log.error("data_dir_lost", reason=reason, next_step=_FILES_ADVICE)
 
     def _fail(self, failure: NodeError, cause: BaseException | None = None) -> bool:
-        """The first failure ends the node. Returns whether this is the first."""
+        """The first failure ends the replica. Returns whether this is the first."""
         if self._failure is not None:
             return False
         failure.__cause__ = cause

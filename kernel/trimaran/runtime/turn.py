@@ -1,4 +1,4 @@
-"""A node's turn: write and apply new input, respond to clients, send messages to other members, then save the state.
+"""A replica's turn: write and apply new input, respond to clients, send messages to other members, then save the state.
 
 Owns that order, and where a turn runs: directly in the code that brings input, or in the task that waits for the
 signal. Knows no trio, thread or socket. Hot: it runs for every message and every request that arrives alone.
@@ -23,7 +23,7 @@ class TurnOwner(Protocol):
 
     @property
     def failed(self) -> bool:
-        """Whether the node is ending: no more turns do work."""
+        """Whether the replica is ending: no more turns do work."""
         ...
 
     def send(self) -> None:

@@ -90,7 +90,7 @@ class AuthProviders:
             opened.tokens.use_stamps(partial(_stamp, turns.member))
 
     def _failed(self, error: Exception) -> StatusError:
-        """Log a plugin's exception, and return the client's error: the bug ends the call, not the node.
+        """Log a plugin's exception, and return the client's error: the bug ends the call, not the replica.
 
         The client does not get its text, which may quote a password.
         """

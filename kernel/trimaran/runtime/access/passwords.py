@@ -1,4 +1,4 @@
-"""The password checks of a node.
+"""The password checks of a replica.
 
 Owns the threads that hash and check passwords, and the limit on waiting ones. A check deliberately costs tens of
 milliseconds and tens of megabytes, so it is an easy target for overload.

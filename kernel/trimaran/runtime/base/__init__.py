@@ -1,6 +1,6 @@
 """Settings, threads and time.
 
-config.py    the node's settings
+config.py    the replica's settings
 memory.py    how much memory the process may use
 jobs.py      blocking work, as the code that submits it sees it
 worker.py    a thread that runs it

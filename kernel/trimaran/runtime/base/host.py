@@ -1,4 +1,4 @@
-"""The host of a member in a node: trio's clock, the signal that starts a turn, and the log."""
+"""The host of a member in a replica: trio's clock, the signal that starts a turn, and the log."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from trimaran.runtime.base.system import SYSTEM
 
 
 class TrioHost:
-    """Implements member.base.host.MemberHost. Create it on the node's trio thread."""
+    """Implements member.base.host.MemberHost. Create it on the replica's trio thread."""
 
     def __init__(self, config: NodeConfig, log: Logger) -> None:
         self.log = log

@@ -1,4 +1,4 @@
-"""What a node takes from the operating system, besides trio's clock and its plugins: threads, time, randomness
+"""What a replica takes from the operating system, besides trio's clock and its plugins: threads, time, randomness
 and the amounts of memory and free disk space.
 
 Like the clock, the system belongs to a trio run. The simulator gives each run its own, and otherwise runs the node

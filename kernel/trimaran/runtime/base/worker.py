@@ -40,7 +40,7 @@ _STILL_RUNNING = object()
 
 
 class Arrivals:
-    """How results reach the trio thread. A node sets `run` to run the turn that they need immediately."""
+    """How results reach the trio thread. A replica sets `run` to run the turn that they need immediately."""
 
     def __init__(self) -> None:
         self.run: Callable[[Callable[[], None]], None] = _directly
@@ -128,7 +128,7 @@ class Worker:
     async def close(self) -> None:
         """Let the submitted jobs finish, then end the thread. Cannot be cancelled."""
         self.stop()
-        # Not `trio.to_thread`: its idle thread would outlive the node, and cannot be started while Python exits.
+        # Not `trio.to_thread`: its idle thread would outlive the replica, and cannot be started while Python exits.
         with trio.CancelScope(shield=True):
             await self._ended.wait()
         self._thread.join()

@@ -16,8 +16,8 @@ exchange.py         messages and snapshots of a consensus
 engine.py           a consensus or a shared log, behind one interface
 new_cluster.py      --force-new-cluster
 decision.py         how a member starts, as one pure function
-refusals.py         what it says if it does not
-findings.py         gathers the facts for that
+refusals.py         the messages of a refused start
+findings.py         gathers the facts for decision.py
 lone_member.py      refuses a list of others for a member that was started or restored alone
 start.py            the engine for a consensus, up to the first turn
 """

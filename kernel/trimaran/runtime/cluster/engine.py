@@ -56,7 +56,7 @@ class PeerExchange(Protocol):
         ...
 
     async def finish(self) -> None:
-        """After `hand_over`: wait for work that no other member would continue. The node limits the time."""
+        """After `hand_over`: wait for work that no other member would continue. The replica limits the time."""
         ...
 
 

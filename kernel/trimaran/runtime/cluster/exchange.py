@@ -1,4 +1,4 @@
-"""What a node exchanges with the other members of a consensus: messages, snapshots, and at a stop its leadership.
+"""What a replica exchanges with the other members of a consensus: messages, snapshots, and at a stop its leadership.
 
 Sits between the links (peers.py) and the member. Knows no clients and no stores.
 """
@@ -97,7 +97,7 @@ class Exchange:
         self._snapshots = Snapshots(self._owner, consensus, self._peers, self._store_work, self._worker)
         self._member.replace_order(consensus)
 
-    # For the node's turn.
+    # For the replica's turn.
 
     def send(self) -> None:
         """Send the member's messages and peer RPCs."""

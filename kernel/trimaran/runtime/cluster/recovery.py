@@ -21,7 +21,7 @@ from trimaran.runtime.storage.disk_monitor import DiskMonitor
 from trimaran.runtime.storage.persistence import Persistence
 from trimaran.runtime.storage.spool import Spool
 
-#: The errors that say that the state is wrong. After any other, the disk or the program is at fault, and the node ends.
+#: The errors that say that the state is wrong. After any other, the disk or the program is at fault, and the replica ends.
 DAMAGE: Final = (StorageCorruptError, MissingRecord, Outvoted)
 _RESTART_ADVICE: Final = "start the member again; if its log is in memory, replace it"
 
@@ -67,7 +67,7 @@ class Recovery:
         return isinstance(error, DAMAGE)
 
     def begin(self, damage: Exception) -> None:
-        """Start a repair, unless one is under way. If there can be none, the node ends."""
+        """Start a repair, unless one is under way. If there can be none, the replica ends."""
         if advice := self._refusal(damage):
             self._failures.damaged(damage, advice)
         elif not self._failures.failed and self._member.condition is not Condition.REPAIRING:

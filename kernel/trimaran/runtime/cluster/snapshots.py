@@ -29,7 +29,7 @@ from trimaran.state.dump import DumpError
 
 
 class SnapshotsOwner(Protocol):
-    """The node, as this module sees it."""
+    """The replica, as this module sees it."""
 
     member: Member
     log: Logger

@@ -66,7 +66,7 @@ _WITNESSED = (Purpose.MESSAGES, Purpose.REPAIR)
 
 
 class Inbox(Protocol):
-    """The node, as its links see it. Nothing here is called before `Peers.attach`."""
+    """The replica, as its links see it. Nothing here is called before `Peers.attach`."""
 
     def check_sender(self, greeting: Greeting, proved: frozenset[int] | None) -> tuple[GreetingResult, str]:
         """See greeting.check_greeting."""

@@ -150,7 +150,7 @@ class Persistence:
             self._start_save()
 
     def in_turn(self, job: Callable[[], None]) -> None:
-        """Run a job in the next turn. There, an error ends the node, and responses are flushed."""
+        """Run a job in the next turn. There, an error ends the replica, and responses are flushed."""
         self._jobs.append(job)
         self._owner.wake()
 

@@ -76,7 +76,7 @@ class SpooledSnapshot:
         self._file: BinaryIO
 
     def write_blocking(self, snapshot: StateSnapshot, write: WriteSnapshot, expected_bytes: int) -> SpooledSnapshot:
-        """Write the file, and close `snapshot`. Raises StorageError if space is short or the node stops; OSError."""
+        """Write the file, and close `snapshot`. Raises StorageError if space is short or the replica stops; OSError."""
         spool = self._spool
         try:
             self.place = scratch_directory(spool.directory, expected_bytes)

@@ -1,4 +1,4 @@
-"""The stores of a node: its data directory, opened through the storage plugins, and the threads for their work."""
+"""The stores of a replica: its data directory, opened through the storage plugins, and the threads for their work."""
 
 from __future__ import annotations
 
@@ -337,14 +337,14 @@ def storage_options(config: NodeConfig, plugin: StoragePlugin) -> Any:
 
 
 class StoresOwner(Protocol):
-    """The node, as its store work sees it."""
+    """The replica, as its store work sees it."""
 
     def flush_state(self) -> None:
         """Save everything applied so far. Jobs given to the state's worker after this call see it."""
         ...
 
     def in_turn(self, job: Callable[[], None]) -> None:
-        """Run a job in the next turn of the loop. There, an error ends the node, and responses are flushed."""
+        """Run a job in the next turn of the loop. There, an error ends the replica, and responses are flushed."""
         ...
 
     def measured(self, size: StoreSize) -> None: ...

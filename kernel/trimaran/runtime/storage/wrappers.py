@@ -1,4 +1,4 @@
-"""Opens a node's wrapper plugins and applies them. The first one in the configuration is the closest to the kernel."""
+"""Opens a replica's wrapper plugins and applies them. The first one in the configuration is the closest to the kernel."""
 
 from __future__ import annotations
 

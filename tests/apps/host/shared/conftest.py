@@ -1,7 +1,7 @@
 import pytest
 
 from tests.apps.host.shared.hosts import until
-from tests.lib.client.conftest import anyio_backend, trimaran_url  # noqa: F401
+from tests.lib.client.conftest import anyio_backend  # noqa: F401
 from trimaran_host.shared import decision
 
 

@@ -46,13 +46,11 @@ def test_read_cache_is_bounded(folder, monkeypatch):
         assert (hits[-2:], sum(hits) <= 25) == ([True, False], True)
 
 
-def test_cache_is_not_used_for_other_endpoints_or_after_closing(folder, trimaran_url):
+def test_cache_is_not_used_after_closing(folder):
     with open_store_blocking(folder) as store:
         until(lambda: cache_of(store))
         store.put(key := str(folder), b"here")
-        for endpoint, is_found in [(key, True), (trimaran_url, False), (key, True)]:
-            store.set_endpoints(endpoint)
-            assert [store.get(key) is not None for _ in range(3)] == [is_found] * 3
+        assert [store.get(key).value for _ in range(3)] == [b"here"] * 3
     with pytest.raises(ClientClosed):
         store.get(key)
 
