@@ -7,6 +7,7 @@ its default plugins and policies, but its limits for the history and the log are
 import gc
 import os
 import sys
+from contextlib import suppress
 from random import Random
 
 import pytest
@@ -14,7 +15,7 @@ import trio
 
 from trimaran.member.base.config import CATCH_UP_ENTRIES, SNAPSHOT_COUNT
 from trimaran.member.parts.elapsed_time import WAKE_GRACE_S
-from trimaran.recipes import WorkQueue
+from trimaran.recipes import LockLost, WorkQueue
 from trimaran_server.upkeep import history_policy
 from trimaran_testing.sim.computer import Computer
 
@@ -125,8 +126,9 @@ async def laptop_program(app):
         async with app.open() as store:
             await app.use_leases(store, 1 + ROUNDING_S)
             for _ in range(app.random.randrange(1, 12)):
-                async with store.lock("sync", ttl_s=600, timeout_s=1):
-                    app.computer.sleep(app.random.uniform(0, 2 * DAY_S))
+                with suppress(LockLost):  # nearly every sleep outlasts the TTL
+                    async with store.lock("sync", ttl_s=600, timeout_s=1):
+                        app.computer.sleep(app.random.uniform(0, 2 * DAY_S))
                 await app.work(store)
                 await trio.sleep(0.3)
                 app.measure(store)
