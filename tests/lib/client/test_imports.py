@@ -61,7 +61,8 @@ def test_node_without_listeners_loads_no_network_code_and_stays_small(tmp_path):
 def test_documented_module_has_the_names_and_the_help_of_its_implementation(name: str) -> None:
     public = import_module(f"trimaran.{name}")
     real = import_module("trimaran_client" if name == "client" else f"trimaran_client.{name}")
-    assert (public.__doc__, public.__all__, dir(public)) == (real.__doc__, real.__all__, dir(real))
+    assert (public.__doc__, dir(public)) == (real.__doc__, public.__all__)
+    assert set(public.__all__) >= set(real.__all__)  # it adds those from later folders, such as `open_store`
     assert not [each for each in real.__all__ if getattr(public, each) is not getattr(real, each)]
 
 

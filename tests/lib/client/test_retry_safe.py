@@ -15,6 +15,7 @@ import pytest
 
 import trimaran_client
 from trimaran.api.errors import ApiError, LeaseExist, LeaseNotFound, NoLeader, StatusError
+from trimaran.member.access.auth_port import NotChecked
 from trimaran_client.recipes.ordering import OrderingViolation
 from trimaran_client.remote.retrying import RetryVerdict, adjust_retry_safe, classify_error
 
@@ -53,13 +54,13 @@ UNKNOWN = {
         Stopped Timeout TimeoutDueToLeaderFail TimeoutDueToConnectionLost TimeoutWaitAppliedIndex TimeoutLeaderTransfer
         HistoryLost Repairing LeaderChanged Canceled DeadlineExceeded ContextDeadlineExceeded ContextCanceled
     """,
-    "the connection ended while it was in flight": "ConnectionLost ClientClosed Deadline CallTimeout",
+    "the connection ended while it was in flight": "ConnectionLost StreamBroken ClientClosed Deadline CallTimeout",
     "it ends a wait or a block, part of which may have been applied": """
         WatchCanceled SessionExpired LeaseLost SessionLost LockLost LeadershipLost PlaceLost JobLost WatchClosed
     """,
     "a write may have reached either cluster; other calls set it on the instance": "MixedClusters",
     "its meaning is unknown": "StatusError",
-    "only members receive it": "UnsupportedPeerRpc",
+    "only members receive it": f"UnsupportedPeerRpc {NotChecked.__name__}",
 }
 
 
