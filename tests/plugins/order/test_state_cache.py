@@ -211,7 +211,7 @@ def test_member_under_repair_neither_leads_nor_saves_a_snapshot(site):
     async def main():
         async with site.member() as node:
             await node.put("a", VALUE)
-            inner, seen = node.node, []
+            inner, seen = node.node.replica, []
             resume = inner.recovery.resume
 
             def resumed():

@@ -143,15 +143,17 @@ def test_slow_request_names_its_key_only_without_encryption(settings, caplog):
     assert ("patients/ada" in caplog.text) == (not settings)
 
 
-#: A queue warns of a key that it has not enqueued. The exception is logged as a consumer logs a job's.
+#: A lock warns of an ordinary key under its name. The exception is logged as a consumer logs a job's.
 WARNING_TASK = """
-import logging, trio
+import contextlib, logging, trio
 from trimaran.hooks import hookimpl
 from trimaran.hooks.tasks import RunsOn, TaskPlugin
 async def run(client):
     key = "patients/ada"
     await client.put(key, b"")
-    await client.queue("patients").dequeue()
+    with contextlib.suppress(TimeoutError):
+        async with client.lock("patients", timeout_s=1):
+            pass
     try:
         raise KeyError(key)
     except KeyError:
@@ -184,6 +186,6 @@ def test_client_of_a_task_names_no_keys_in_an_encrypted_servers_log(tmp_path):
 
 
 def check_warnings(log, *, names_keys):
-    assert "which it had not enqueued" in log
+    assert "which is not a lock's key" in log
     assert "KeyError" in log
     assert ("patients/ada" in log) == names_keys
