@@ -52,7 +52,8 @@ def run(command: list[str], folder: Path) -> str:
 
 
 def test_every_example_is_run() -> None:
-    elsewhere = {"service.py", "replicas.py"}  # test_service.py, test_replicas.py
+    # test_service.py, test_replicas.py and tests/kernel/test_kernel_alone.py run these.
+    elsewhere = {"service.py", "replicas.py", "replicas_alone.py"}
     assert {path.name for path in (DOCS / "examples").glob("*.py")} == set(EXAMPLES) | elsewhere
 
 
