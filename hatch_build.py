@@ -374,6 +374,8 @@ class CompileHook(BuildHookInterface[Any]):
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
         if version == "editable":
             return
+        if self.target_name == "wheel":
+            require_listed_modules(self._roots())
         self._work = tempfile.TemporaryDirectory()
         self._record_commit(Path(self._work.name, "commit.txt"), build_data)
         if self.target_name == "sdist":
@@ -381,6 +383,9 @@ class CompileHook(BuildHookInterface[Any]):
         record = Path(self._work.name, "build.txt")
         record.write_text(f"{self._build(Path(self._work.name, 'packages'), build_data)}\n", encoding="utf-8")
         build_data["force_include"][str(record)] = RECORD
+
+    def _roots(self) -> list[Path]:
+        return [Path(self.root, source) for source in self.build_config.sources]
 
     def _record_commit(self, file: Path, build_data: dict[str, Any]) -> None:
         kernel = Path(__file__).with_name("kernel")
@@ -397,9 +402,7 @@ class CompileHook(BuildHookInterface[Any]):
             return "pure Python: it was built on Windows, where only the client runs"
         if asked is Wanted.NO:
             return f"pure Python: {VARIABLE}={os.environ[VARIABLE]} asked for it when it was installed"
-        roots = [Path(self.root, source) for source in self.build_config.sources]
-        require_listed_modules(roots)
-        packages = [package for root in roots for package in sorted(root.glob("trimaran*"))]
+        packages = [package for root in self._roots() for package in sorted(root.glob("trimaran*"))]
         try:
             compiled = compile_modules(packages, HOT + HOT_ALL if asked is Wanted.ALL else HOT, work)
         except (CompilingError, OSError) as error:

@@ -36,7 +36,7 @@ class Checkout:
         (self.path / ".ci").mkdir(parents=True)
         shutil.copy(REPOSITORY / ".ci/run", self.path / ".ci")
         (self.path / "README.md").write_text("""eval "$COMMAND" # pip install -q -e '.[test]'\n""")
-        for name in ("affected.py", "shards.py"):
+        for name in ("affected.py", "build.py", "shards.py"):
             self.write(f"tests/{name}", (REPOSITORY / "tests" / name).read_text())
         for name, text in FILES.items():
             self.write(name, text)

@@ -29,7 +29,6 @@ from hatch_build import (
     _jobs,
     get_requires_for_build_wheel,
     hot_modules,
-    require_listed_modules,
 )
 from tests.build import IMPORT_DIRS, REPOSITORY
 
@@ -39,10 +38,9 @@ MODULES = [folder / path for folder in PACKAGE_DIRS for path in hot_modules(fold
 DEFAULT = [folder / path for folder in PACKAGE_DIRS for path in hot_modules(folder, HOT)]
 
 
-def test_build_fails_if_a_listed_module_has_moved() -> None:
-    require_listed_modules(PACKAGE_DIRS)
+def test_build_fails_if_a_listed_module_has_moved(tmp_path: Path) -> None:
     with pytest.raises(SystemExit, match=r"do not exist: trimaran/api/checks\.py"):
-        require_listed_modules([folder for folder in PACKAGE_DIRS if folder.name != "kernel"])
+        built(hook(tmp_path, [folder for folder in IMPORT_DIRS if folder != "kernel"]))
 
 
 @pytest.mark.parametrize("pattern", COLD)
@@ -50,13 +48,10 @@ def test_listed_modules_exist(pattern: str) -> None:
     assert any(any(folder.glob(pattern if "/" in pattern else f"**/{pattern}")) for folder in PACKAGE_DIRS)
 
 
-def hook(tmp_path: Path) -> CompileHook:
-    """The build hook as hatchling creates it, for a project with one small package."""
-    package = tmp_path / "lib" / "trimaran_small"
-    package.mkdir(parents=True, exist_ok=True)
-    (package / "__init__.py").write_text("")
-    config = SimpleNamespace(sources=["lib"])
-    return CompileHook(str(tmp_path), {}, config, None, str(tmp_path), "wheel", Application())
+def hook(tmp_path: Path, sources: list[str] = IMPORT_DIRS) -> CompileHook:
+    """The build hook as hatchling creates it."""
+    config = SimpleNamespace(sources=sources)
+    return CompileHook(str(REPOSITORY), {}, config, None, str(tmp_path), "wheel", Application())
 
 
 def built(hook: CompileHook) -> tuple[str, dict[str, object]]:

@@ -31,7 +31,8 @@ _RECIPE_CALL = re.compile(r"(?<![\w./])recipes\.(\w+)\(")
 def _texts() -> Iterator[str]:
     docs, templates = REPOSITORY / "docs", REPOSITORY / "apps/trimaran_cli/templates"
     for path in [REPOSITORY / "README.md", *docs.rglob("*.md"), *docs.rglob("*.py"), *templates.rglob("*.tmpl")]:
-        yield path.read_text(encoding="utf-8")
+        if path.name != "replicas_alone.py":  # it shows the kernel's internals, and says so
+            yield path.read_text(encoding="utf-8")
 
 
 def documented_names() -> set[tuple[str, str]]:
