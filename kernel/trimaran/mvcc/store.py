@@ -23,6 +23,7 @@ from trimaran.mvcc.errors import CompactedRevision, FutureRevision
 from trimaran.mvcc.index import KeyIndex, Position
 from trimaran.mvcc.pace import BYTES_PER_KEY, KEYS_PER_DISK_READ, Pace
 from trimaran.mvcc.pace import SLICE_KEYS as SLICE_KEYS
+from trimaran.mvcc.page_counts import PageCount, PageCounts
 from trimaran.mvcc.pending import SLICE_BYTES, Pending
 from trimaran.mvcc.revision import Revision, in_parts, revision_key
 from trimaran.mvcc.txn import WriteTxn
@@ -132,6 +133,7 @@ class Store:
         self.retired = False
         self.is_hiding = False
         self._has_records = False
+        self._page_counts = PageCounts()
         #: Counts the store's operations.
         self.metrics = MemberMetrics()
         self._txn: WriteTxn | None = None
@@ -343,17 +345,16 @@ class Store:
         if revision == current and not self.is_hiding:
             stop = min(last, first + limit) if limit > 0 else last
             return RangeResult(current, [] if count_only else self.index.current(first, stop), last - first)
-        count = self._count_by_census(key, end, revision, last - first)
         kvs: list[bytes] = []
-        counted = 0
         wanted = 0 if count_only else limit if limit > 0 else -1
         cursor: bytes | None = key
-        while cursor is not None and (count is None or len(kvs) != wanted):
+        while cursor is not None and len(kvs) != wanted:
             found, cursor = self._older(cursor, end, revision)
-            counted += len(found)
             missing = len(found) if wanted < 0 else wanted - len(kvs)
             kvs += map(self._fetch, found[:missing])
-        return RangeResult(current, kvs, counted if count is None else count)
+        if len(kvs) != wanted:  # so these are all
+            return RangeResult(current, kvs, len(kvs))
+        return RangeResult(current, kvs, sum([part for part, _ in self._count_older(key, end, revision)]))
 
     def _readable(self, revision: int, current: int) -> int:
         if revision > current:
@@ -388,13 +389,30 @@ class Store:
         seen = self.index.at(key, revision)
         return None if seen is None else self.whole(self._fetch(seen))
 
-    def _count_by_census(self, key: bytes, end: bytes | None, revision: int, count_now: int) -> int | None:
-        key_counts = self.index.key_counts
-        if revision < key_counts.since:
-            return None
-        if key_counts.since_count(revision) > _CENSUS_ENTRIES_PER_KEY * (count_now + len(self.index.ghosts)):
-            return None
-        return count_now - key_counts.gained(key, end, revision)
+    def _count_older(self, key: bytes, end: bytes | None, revision: int) -> Iterator[tuple[int, bool]]:
+        """`count_slices` by the cheapest of three ways: the census, the keys since the previous page, or all keys."""
+        index = self.index
+        to_visit = index.known_count(key, end)
+        is_long = to_visit > SLICE_KEYS
+        previous = self._page_counts.previous(key, end, revision) if is_long else None
+        start, stop, count, sign = key, end, 0, 1
+        if previous is not None and (since_previous := index.known_count(previous.key, key)) < to_visit:
+            start, stop, count, sign, to_visit = previous.key, key, previous.keys, -1, since_previous
+        census = index.key_counts
+        if revision >= census.since and census.since_count(revision) <= _CENSUS_ENTRIES_PER_KEY * to_visit:
+            first, last = index.bounds(key, end)
+            count = last - first - census.gained(key, end, revision)
+        else:
+            cursor: bytes | None = start
+            while cursor is not None:
+                self._readable(revision, self.revision)
+                found, cursor = self._older(cursor, stop, revision)
+                count += sign * len(found)
+                if cursor is not None:
+                    yield 0, True
+        if is_long:
+            self._page_counts.add(PageCount(key, end, revision, count), previous)
+        yield count, False
 
     def _newest(self, key: bytes, end: bytes | None, limit: int) -> tuple[list[bytes], bytes | None]:
         """The first `limit` live KeyValues in [key, end), and the key to continue from, if any."""
@@ -484,16 +502,11 @@ class Store:
             yield int(self.index.at(key, revision) is not None), False
             return
         end = None if range_end == b"\0" else range_end
-        first, last = self.index.bounds(key, end)
-        count = last - first if self._is_live(revision) else self._count_by_census(key, end, revision, last - first)
-        if count is not None:
-            yield count, False
-            return
-        cursor: bytes | None = key
-        while cursor is not None:
-            self._readable(revision, self.revision)
-            found, cursor = self._older(cursor, end, revision)
-            yield len(found), cursor is not None
+        if self._is_live(revision):
+            first, last = self.index.bounds(key, end)
+            yield last - first, False
+        else:
+            yield from self._count_older(key, end, revision)
 
     # -- writing
 
