@@ -109,6 +109,8 @@ class AuthState:
         self.changed = 0
         self._users: dict[str, pb.User] = {}
         self._roles: dict[str, pb.Role] = {}
+        #: The users of each role, so that deleting it does not visit all others.
+        self._holders: dict[str, set[str]] = {}
         self._rights: dict[str, Rights] = {}
         self._dead_tokens: list[str | None] = []
         self._handlers: Mapping[Kind, tuple[type[Any], Callable[[Any, WriteBatch], None]]] = {
@@ -138,7 +140,7 @@ class AuthState:
                 (self.revision,) = _REVISION.unpack(value)
         for _, value in users:
             user = pb.User.FromString(value)
-            self._users[user.name.decode()] = user
+            self._replace_user(user.name.decode(), user)
         for _, value in roles:
             role = pb.Role.FromString(value)
             self._roles[role.name.decode()] = role
@@ -324,7 +326,7 @@ class AuthState:
             raise InvalidAuthMgmt
         if request.name not in self._users:
             raise UserNotFound
-        del self._users[request.name]
+        self._replace_user(request.name, None)
         batch.delete(USERS_BUCKET, request.name.encode())
         self._dead_tokens.append(request.name)
         self._raise_revision(batch)
@@ -370,10 +372,9 @@ class AuthState:
             raise RoleNotFound
         del self._roles[request.role]
         batch.delete(ROLES_BUCKET, request.role.encode())
-        for name in _in_order(self._users):
-            if request.role in self._users[name].roles:
-                user = self._known_user(name)
-                self._set_roles(user, [role for role in user.roles if role != request.role], batch)
+        for name in _in_order(self._holders.get(request.role, ())):
+            user = self._known_user(name)
+            self._set_roles(user, [role for role in user.roles if role != request.role], batch)
         self._raise_revision(batch)
 
     def _role_grant_permission(self, request: pb.AuthRoleGrantPermissionRequest, batch: WriteBatch) -> None:
@@ -430,8 +431,19 @@ class AuthState:
         self._put_role(pb.Role(name=role.name, keyPermission=ordered), batch)
 
     def _put_user(self, user: pb.User, batch: WriteBatch) -> None:
-        self._users[user.name.decode()] = user
+        self._replace_user(user.name.decode(), user)
         batch.put(USERS_BUCKET, user.name, user.SerializeToString())
+
+    def _replace_user(self, name: str, user: pb.User | None) -> None:
+        old = self._users.pop(name, None)
+        for role in dict.fromkeys(() if old is None else old.roles):  # a damaged user may have a role twice
+            self._holders[role].remove(name)
+            if not self._holders[role]:
+                del self._holders[role]
+        if user is not None:
+            self._users[name] = user
+            for role in user.roles:
+                self._holders.setdefault(role, set()).add(name)
 
     def _put_role(self, role: pb.Role, batch: WriteBatch) -> None:
         self._roles[role.name.decode()] = role

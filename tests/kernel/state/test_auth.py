@@ -179,6 +179,19 @@ def test_deleted_role_is_revoked_from_its_users(bench: Bench) -> None:
     assert not bench.auth.has_role("u", "a")
 
 
+def test_deleted_role_is_revoked_from_exactly_its_present_users_after_a_restart(bench: Bench) -> None:
+    bench.role("a")
+    for user in ("kept", "revoked", "deleted"):
+        bench.user(user, "a")
+    bench.content()
+    bench.machine = loaded(bench.state)
+    bench.do(Kind.USER_REVOKE_ROLE, pb.AuthUserRevokeRoleRequest(name="revoked", role="a"))
+    bench.do(Kind.USER_DELETE, pb.AuthUserDeleteRequest(name="deleted"))
+    bench.do(Kind.ROLE_DELETE, pb.AuthRoleDeleteRequest(role="a"))
+    users = [pb.User.FromString(value) for _, value in bench.content()[USERS_BUCKET]]
+    assert {user.name: list(user.roles) for user in users} == {b"kept": [], b"revoked": []}
+
+
 def test_a_permission_on_the_same_range_takes_the_place_of_the_first(bench: Bench) -> None:
     """Permissions with the same start key are listed in the order of their grants, as by etcd."""
     bench.role("r", permission(READ, b"k", b"l"), permission(READ, b"k"), permission(WRITE, b"k", b"l"))

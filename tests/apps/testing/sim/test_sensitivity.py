@@ -225,7 +225,10 @@ BUGS = [
     ),
     (
         Mutation(
-            "a user keeps a deleted role", "trimaran.state.auth:AuthState._role_delete", "_in_order(self._users)", "()"
+            "a user keeps a deleted role",
+            "trimaran.state.auth:AuthState._role_delete",
+            "self._holders.get(request.role, ())",
+            "()",
         ),
         lambda plan: has(plan, "administration"),
         "expected response",
