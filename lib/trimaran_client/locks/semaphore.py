@@ -2,6 +2,7 @@
 
 Built on claims (claim.py), with the keys `{name}/{unique}`. A waiter proceeds once fewer than `limit` keys are older
 than its own. That needs one of the `limit` keys just before it to go, so a release makes at most `limit` waiters read.
+In a long queue, a waiter watches only those keys, so that a release is not sent to all the others.
 
 Invariant: an attempt that does not get a permit leaves no key.
 """
@@ -21,7 +22,7 @@ from trimaran_client.locks.claim_request import enter_unique
 from trimaran_client.locks.deadline import responding_within, wait_end, waiting_until
 from trimaran_client.locks.mutex import LockLost
 from trimaran_client.locks.session import BaseSession
-from trimaran_client.locks.waiting import read_again, warn_of_ordinary_key
+from trimaran_client.locks.waiting import read_again, until_one_deleted, warn_of_ordinary_key
 from trimaran_client.named import Named
 from trimaran_client.requests import Get, KeyLike, encode_key, prefix_bounds
 from trimaran_client.timeouts import WaitOver, shared_deadline
@@ -92,9 +93,14 @@ class Permit(Named):
         while len(earlier := await read_again(claim.session.client, request)) == self._limit:
             has_warned = has_warned or warn_of_ordinary_key(earlier, start, ends_at)
             with waiting_until(ends_at):
-                await self._until_one_leaves(claim, earlier)
+                # A release costs an event for each waiter that watches the name, or new watches for those that it wakes.
+                if earlier.count > self._limit**2:
+                    await until_one_deleted(claim.session.client, earlier)
+                else:
+                    await self._watch_all_keys(claim, earlier)
 
-    async def _until_one_leaves(self, claim: Claim, earlier: RangePage) -> None:
+    async def _watch_all_keys(self, claim: Claim, earlier: RangePage) -> None:
+        """Wait until one of `earlier` is deleted, with one watch for the whole name."""
         keys = {kv.key for kv in earlier}
         deletions = claim.session.client.watch_prefix(
             self._name + b"/", start_revision=earlier.revision + 1, puts=False

@@ -22,6 +22,7 @@ from trimaran_client.locks.deadline import is_claim, waiting_until
 from trimaran_client.log_relay import LOG
 from trimaran_client.outage import retry_during_outage
 from trimaran_client.requests import Get, SortBy, fresh, prefix_bounds
+from trimaran_client.tasks import Tasks
 from trimaran_client.values import KeyValue, RangePage, StoreReplaced, WatchCompacted
 from trimaran_client.watching import outlasting
 
@@ -49,6 +50,27 @@ async def until_deleted(client: BaseClient, kv: KeyValue, revision: int, ends_at
                 if not page.kvs or page.kvs[0].create_revision != kv.create_revision:
                     return True
                 revision = page.revision
+
+
+async def until_one_deleted(client: BaseClient, page: RangePage) -> None:
+    """Wait until a key of the page is deleted, or the store is replaced. Each key has a watch of its own."""
+    ended = anyio.Event()
+    failures: list[Exception] = []
+
+    async def watch(kv: KeyValue) -> None:
+        try:
+            await until_deleted(client, kv, page.revision)
+        except Exception as error:  # for the caller, not for the log
+            failures.append(error)
+        finally:
+            ended.set()
+
+    async with Tasks() as tasks:
+        for kv in page:
+            tasks.start_soon(watch, kv)
+        await ended.wait()
+    if failures:
+        raise failures[0]
 
 
 def warn_of_ordinary_key(earlier: RangePage, prefix: bytes, ends_at: float) -> bool:

@@ -4,7 +4,9 @@ import anyio
 import pytest
 
 from tests.lib.client.recipes.several import clients, keys, until_keys
+from trimaran import Delete
 from trimaran.recipes import LockLost
+from trimaran_client.locks import waiting
 
 pytestmark = pytest.mark.anyio
 
@@ -31,6 +33,29 @@ async def test_waiters_are_admitted_in_order_whichever_holder_leaves(end):
             for each in leave:
                 each.set()
     assert admitted == [0, 1, 2, 3, 4]
+
+
+@pytest.mark.parametrize("leaving", [0, 1])
+async def test_waiter_in_a_long_queue_watches_only_the_keys_before_its_own(end, leaving, monkeypatch):
+    name = end.key("s")
+    sent, watched = anyio.create_memory_object_stream(10)
+
+    async def until_deleted(client, kv, revision, real=waiting.until_deleted):
+        sent.send_nowait(kv.key)
+        return await real(client, kv, revision)
+
+    async def leave(client, ahead):
+        assert {await watched.receive(), await watched.receive()} == set(ahead[-2:])
+        await client.txn(success=[Delete(key) for key in (*ahead[:-2], ahead[-1 - leaving])])
+
+    monkeypatch.setattr(waiting, "until_deleted", until_deleted)
+    with sent, watched:
+        async with clients(end) as [client, other], anyio.create_task_group() as tasks:
+            for number in range(5):
+                await other.put(f"{name}/{number}", b"")
+            tasks.start_soon(leave, other, await keys(other, name))
+            async with client.semaphore(name, 2):
+                assert len(await keys(other, name)) == 2
 
 
 async def test_attempt_that_fails_leaves_no_key(end):
