@@ -2,7 +2,7 @@
 
 Built on claims (claim.py), with the keys `{name}/{unique}`. A waiter proceeds once fewer than `limit` keys are older
 than its own. That needs one of the `limit` keys just before it to go, so a release makes at most `limit` waiters read.
-In a long queue, a waiter watches only those keys, so that a release is not sent to all the others.
+In a long queue with a small limit, a waiter watches only those keys, so that a release is not sent to all the others.
 
 Invariant: an attempt that does not get a permit leaves no key.
 """
@@ -13,6 +13,7 @@ from contextlib import AbstractAsyncContextManager, AsyncExitStack, suppress
 from datetime import timedelta
 from functools import partial
 from types import TracebackType
+from typing import Final
 
 from trimaran_client.backend import Backend
 from trimaran_client.durations import seconds
@@ -28,6 +29,9 @@ from trimaran_client.requests import Get, KeyLike, encode_key, prefix_bounds
 from trimaran_client.timeouts import WaitOver, shared_deadline
 from trimaran_client.values import RangePage, WatchCompacted
 from trimaran_client.watching import outlasting
+
+#: The most keys that a waiter watches one by one. A member limits the watches of all its clients.
+_WATCHES_MAX: Final = 16
 
 
 class Permit(Named):
@@ -93,11 +97,13 @@ class Permit(Named):
         while len(earlier := await read_again(claim.session.client, request)) == self._limit:
             has_warned = has_warned or warn_of_ordinary_key(earlier, start, ends_at)
             with waiting_until(ends_at):
-                # A release costs an event for each waiter that watches the name, or new watches for those that it wakes.
-                if earlier.count > self._limit**2:
-                    await until_one_deleted(claim.session.client, earlier)
-                else:
-                    await self._watch_all_keys(claim, earlier)
+                await self._until_one_leaves(claim, earlier)
+
+    async def _until_one_leaves(self, claim: Claim, earlier: RangePage) -> None:
+        # A release costs an event for each waiter that watches the name, or new watches for those that it wakes.
+        is_long = self._limit <= _WATCHES_MAX and earlier.count > self._limit**2
+        if not (is_long and await until_one_deleted(claim.session.client, earlier)):
+            await self._watch_all_keys(claim, earlier)  # a lasting failure is raised here
 
     async def _watch_all_keys(self, claim: Claim, earlier: RangePage) -> None:
         """Wait until one of `earlier` is deleted, with one watch for the whole name."""

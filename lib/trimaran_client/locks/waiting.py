@@ -17,7 +17,9 @@ from math import inf
 
 import anyio
 
+from trimaran.api.errors import ApiError
 from trimaran_client.base_client import BaseClient
+from trimaran_client.lifetime import NotOpen
 from trimaran_client.locks.deadline import is_claim, waiting_until
 from trimaran_client.log_relay import LOG
 from trimaran_client.outage import retry_during_outage
@@ -52,16 +54,20 @@ async def until_deleted(client: BaseClient, kv: KeyValue, revision: int, ends_at
                 revision = page.revision
 
 
-async def until_one_deleted(client: BaseClient, page: RangePage) -> None:
-    """Wait until a key of the page is deleted, or the store is replaced. Each key has a watch of its own."""
+async def until_one_deleted(client: BaseClient, page: RangePage) -> bool:
+    """Wait until a key of the page is deleted, with a watch for each.
+
+    Returns False if a watch has failed instead, as when the member has too many.
+    """
     ended = anyio.Event()
-    failures: list[Exception] = []
+    deleted: list[KeyValue] = []
 
     async def watch(kv: KeyValue) -> None:
         try:
-            await until_deleted(client, kv, page.revision)
-        except Exception as error:  # for the caller, not for the log
-            failures.append(error)
+            with suppress(ApiError, NotOpen):
+                async with outlasting(client.watch(kv.key, start_revision=page.revision + 1, puts=False)) as deletions:
+                    await anext(deletions)
+                    deleted.append(kv)
         finally:
             ended.set()
 
@@ -69,8 +75,7 @@ async def until_one_deleted(client: BaseClient, page: RangePage) -> None:
         for kv in page:
             tasks.start_soon(watch, kv)
         await ended.wait()
-    if failures:
-        raise failures[0]
+    return bool(deleted)
 
 
 def warn_of_ordinary_key(earlier: RangePage, prefix: bytes, ends_at: float) -> bool:

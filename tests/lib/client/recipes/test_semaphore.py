@@ -5,8 +5,9 @@ import pytest
 
 from tests.lib.client.recipes.several import clients, keys, until_keys
 from trimaran import Delete
+from trimaran.api.errors import RequestTooManyRequests
 from trimaran.recipes import LockLost
-from trimaran_client.locks import waiting
+from trimaran_client.base_client import BaseClient
 
 pytestmark = pytest.mark.anyio
 
@@ -35,25 +36,30 @@ async def test_waiters_are_admitted_in_order_whichever_holder_leaves(end):
     assert admitted == [0, 1, 2, 3, 4]
 
 
-@pytest.mark.parametrize("leaving", [0, 1])
-async def test_waiter_in_a_long_queue_watches_only_the_keys_before_its_own(end, leaving, monkeypatch):
+@pytest.mark.parametrize(("leaving", "is_refused"), [(0, False), (1, False), (0, True)])
+async def test_waiter_in_a_long_queue_watches_only_the_keys_before_its_own(end, leaving, is_refused, monkeypatch):
+    """If those watches are refused, it watches the name instead."""
     name = end.key("s")
     sent, watched = anyio.create_memory_object_stream(10)
 
-    async def until_deleted(client, kv, revision, real=waiting.until_deleted):
-        sent.send_nowait(kv.key)
-        return await real(client, kv, revision)
+    def watch(client, key, real=BaseClient.watch, **options):
+        if key in ahead:
+            sent.send_nowait(key)
+            if is_refused:
+                raise RequestTooManyRequests
+        return real(client, key, **options)
 
-    async def leave(client, ahead):
+    async def leave(client):
         assert {await watched.receive(), await watched.receive()} == set(ahead[-2:])
         await client.txn(success=[Delete(key) for key in (*ahead[:-2], ahead[-1 - leaving])])
 
-    monkeypatch.setattr(waiting, "until_deleted", until_deleted)
     with sent, watched:
         async with clients(end) as [client, other], anyio.create_task_group() as tasks:
             for number in range(5):
                 await other.put(f"{name}/{number}", b"")
-            tasks.start_soon(leave, other, await keys(other, name))
+            ahead = await keys(other, name)
+            monkeypatch.setattr(BaseClient, "watch", watch)
+            tasks.start_soon(leave, other)
             async with client.semaphore(name, 2):
                 assert len(await keys(other, name)) == 2
 
