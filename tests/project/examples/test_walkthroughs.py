@@ -80,9 +80,9 @@ def test_guide_works_on_a_cluster_from_init(page, folder):
 @pytest.fixture
 def operator(tmp_path):
     """A reader who can reach the machines db1 to db4 with ssh."""
-    (tmp_path / "shared/prod").mkdir(parents=True)  # as the installation does
     places = {r"\bdb(\d|\$n)": r"127.0.0.1\1", "/mnt/trimaran-backup": str(tmp_path / "shared")}
     with closing(World(tmp_path)) as world, Reader(tmp_path / "work", places, **world.variables()) as reader:
+        (tmp_path / "shared/prod").mkdir()  # as the installation does
         yield reader
 
 

@@ -7,7 +7,6 @@ import re
 import shutil
 import subprocess
 import sys
-import tomllib
 import venv
 from collections import defaultdict
 from collections.abc import Iterator
@@ -16,7 +15,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.build import REPOSITORY
+from tests.build import PACKAGES, REPOSITORY
 from tests.public import public_names
 
 _LINE_START = r"^\s*(?:>>> |\.\.\. )?"
@@ -80,9 +79,8 @@ def project(tmp_path_factory: pytest.TempPathFactory) -> Path:
     directory = tmp_path_factory.mktemp("project")
     venv.create(directory / "venv", symlinks=True)
     (site,) = directory.glob("venv/lib/python*/site-packages")
-    settings = tomllib.loads((REPOSITORY / "pyproject.toml").read_text(encoding="utf-8"))
-    for package in settings["tool"]["hatch"]["build"]["targets"]["wheel"]["packages"]:
-        shutil.copytree(REPOSITORY / package, site / Path(package).name, ignore=shutil.ignore_patterns("__pycache__"))
+    for name, package in PACKAGES.items():
+        shutil.copytree(package, site / name, ignore=shutil.ignore_patterns("__pycache__"))
     lines = [f"import {module}" for module in sorted(documented_modules())]
     lines += [f"from {module} import {name} as _{i}" for i, (module, name) in enumerate(sorted(documented_names()))]
     (directory / "program.py").write_text("\n".join(lines) + "\n", encoding="utf-8")

@@ -3,6 +3,7 @@
 import errno
 import json
 import os
+import re
 import shutil
 import sqlite3
 from base64 import b64decode
@@ -271,10 +272,12 @@ def test_block_that_the_disk_cannot_read_loses_only_its_records(tmp_path, backen
     s.write(config, *[(b"%03d" % n, b"%03d" % n * 300) for n in range(200)])
     s.forget_log(config)
     (path,), pread = s.state_files(config), os.pread
-    bad = path.read_bytes().find(b"100" * 300) if backend == "lmdb" else 9 * 16384
+    # LMDB may also have older copies of the value, in free pages.
+    copies = [found.start() for found in re.finditer(b"100" * 300, path.read_bytes())]
+    bad = copies if backend == "lmdb" else [9 * 16384]
 
     def failing(fd, size, at):
-        if os.fstat(fd).st_ino == path.stat().st_ino and at <= bad < at + size:
+        if os.fstat(fd).st_ino == path.stat().st_ino and any(at <= each < at + size for each in bad):
             raise OSError(errno.EIO, "Input/output error")
         return pread(fd, size, at)
 

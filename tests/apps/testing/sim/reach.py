@@ -35,7 +35,7 @@ class Group(NamedTuple):
 
 NOT_GRPC = ("gateway/", "metrics/", "http1.py", "h2web.py", "client_tls.py", "tracing.py")
 GROUPS = (
-    Group("kernel, pipeline", 85, ("trimaran/", "trimaran_server/pipeline/")),
+    Group("kernel", 85, ("trimaran/",)),
     Group("client: remote", 75, ("trimaran_client/remote/",)),
     Group("client: recipes", 75, ("trimaran_client/recipes/",)),
     Group("gRPC path", 60, ("trimaran_etcd/", "trimaran_h2/"), tuple(f"trimaran_etcd/{each}" for each in NOT_GRPC)),
