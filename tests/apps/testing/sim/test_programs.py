@@ -271,7 +271,7 @@ BUGS = [
     (
         Mutation(
             "a cancelled dequeue drops its value",
-            CLIENT + "queues.taking:QueuedValues.take",
+            CLIENT + "queues.queued_values:QueuedValues.take",
             "return page.kvs[0]",
             "await anyio.sleep(0.01); return page.kvs[0]",
         ),
@@ -389,8 +389,8 @@ BUGS = [
         Mutation(
             "the client repeats a write",
             "trimaran_client.remote.retrying:classify_error",
-            "if read_only and error.code",
-            "if error.code",
+            "if read_only and (error.code",
+            "if (error.code",
         ),
         lambda plan: hits(plan, "lost responses", "counter", "queue"),
         "no update lost|no value lost",
@@ -428,7 +428,9 @@ ASYNCIO_BUGS = [
     pytest.param(
         [
             Mutation("no check", CLIENT + "queues.priority_queue:PriorityQueue.enqueue", ", Key(key).missing", ""),
-            Mutation("no new name", CLIENT + "queues.taking:QueuedValues._restore", "not _is_renamed(kv.key)", "False"),
+            Mutation(
+                "no new name", CLIENT + "queues.queued_values:QueuedValues._restore", "not _is_renamed(kv.key)", "False"
+            ),
         ],
         races_in_a_queue,
         "no value lost.*overwritten",
