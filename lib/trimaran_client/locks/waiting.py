@@ -57,17 +57,20 @@ async def until_deleted(client: BaseClient, kv: KeyValue, revision: int, ends_at
 async def until_one_deleted(client: BaseClient, page: RangePage) -> bool:
     """Wait until a key of the page is deleted, with a watch for each.
 
-    Returns False if a watch has failed instead, as when the member has too many.
+    Also returns after a compaction or a restore, so that the caller reads the keys again. Returns False if a watch has failed
+    for another reason, as when the member has too many.
     """
     ended = anyio.Event()
-    deleted: list[KeyValue] = []
+    outdated: list[KeyValue] = []
 
     async def watch(kv: KeyValue) -> None:
         try:
             with suppress(ApiError, NotOpen):
-                async with outlasting(client.watch(kv.key, start_revision=page.revision + 1, puts=False)) as deletions:
-                    await anext(deletions)
-                    deleted.append(kv)
+                with suppress(WatchCompacted):
+                    deletions = client.watch(kv.key, start_revision=page.revision + 1, puts=False)
+                    async with outlasting(deletions):
+                        await anext(deletions)
+                outdated.append(kv)
         finally:
             ended.set()
 
@@ -75,7 +78,7 @@ async def until_one_deleted(client: BaseClient, page: RangePage) -> bool:
         for kv in page:
             tasks.start_soon(watch, kv)
         await ended.wait()
-    return bool(deleted)
+    return bool(outdated)
 
 
 def warn_of_ordinary_key(earlier: RangePage, prefix: bytes, ends_at: float) -> bool:

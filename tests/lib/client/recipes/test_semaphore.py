@@ -8,6 +8,8 @@ from trimaran import Delete
 from trimaran.api.errors import RequestTooManyRequests
 from trimaran.recipes import LockLost
 from trimaran_client.base_client import BaseClient
+from trimaran_client.locks.waiting import until_one_deleted
+from trimaran_client.values import StoreReplaced
 
 pytestmark = pytest.mark.anyio
 
@@ -62,6 +64,17 @@ async def test_waiter_in_a_long_queue_watches_only_the_keys_before_its_own(end, 
             tasks.start_soon(leave, other)
             async with client.semaphore(name, 2):
                 assert len(await keys(other, name)) == 2
+
+
+async def test_waiter_reads_again_after_a_restore_instead_of_watching_from_the_old_revision(end, monkeypatch):
+    def replaced(*_, **__):
+        raise StoreReplaced.__new__(StoreReplaced)
+
+    async with clients(end, 1) as [client]:
+        await client.put(key := end.key("s/0"), b"")
+        page = await client.get_prefix(key)
+        monkeypatch.setattr(BaseClient, "watch", replaced)
+        assert await until_one_deleted(client, page)
 
 
 async def test_attempt_that_fails_leaves_no_key(end):
