@@ -39,6 +39,9 @@ class StreamBroken(StatusError):
     def __init__(self, text: str) -> None:
         super().__init__(StatusCode.INTERNAL, text)
 
+    def __reduce__(self) -> tuple[object, ...]:
+        return type(self), (self.text,)
+
 
 class MixedClusters(ApiError):
     """The client's endpoints belong to different clusters. `retry_safe` is true unless a write was sent."""
