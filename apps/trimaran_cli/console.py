@@ -15,7 +15,6 @@ from typing import Final
 
 import anyio
 import click
-import h11
 import trio
 from google.protobuf.message import Message
 
@@ -33,6 +32,8 @@ from trimaran_console.read_only import is_read
 from trimaran_etcd.gateway.mapping import Form, MappingError, form_of, parse
 from trimaran_etcd.gateway.routes import METRICS, SERVICES_PREFIX, paths
 from trimaran_etcd.gateway.statuses import error_body, http_status, stream_error
+from trimaran_etcd.http1_reader import Head, InvalidRequest, RequestReader
+from trimaran_etcd.http1_writer import CHUNKED, CLOSE, LAST_CHUNK, chunk, response_head
 from trimaran_support.locations import expand_home
 from trimaran_support.socket_paths import socket_address
 
@@ -74,40 +75,53 @@ class _Exchange:
 
     def __init__(self, stream: trio.SocketStream) -> None:
         self.stream = stream
-        self._http = h11.Connection(h11.SERVER)
+        self._reader = RequestReader()
+        self._is_chunked = self._has_begun = False
 
-    async def receive(self) -> object:
+    async def _receive(self) -> None:
         with trio.fail_after(_REQUEST_S):
-            while (event := self._http.next_event()) is h11.NEED_DATA:
-                self._http.receive_data(await self.stream.receive_some())
-        return event
+            data = await self.stream.receive_some()
+        if not data:
+            raise trio.BrokenResourceError("the request is incomplete")
+        self._reader.add(bytes(data))
+
+    async def head(self) -> Head:
+        while (head := self._reader.take_head()) is None:
+            await self._receive()
+        self._is_chunked = head.knows_chunks
+        return head
+
+    async def _body_part(self) -> bytes:
+        """Empty at the end of the body."""
+        while not (part := self._reader.take_body()) and self._reader.has_body:
+            await self._receive()
+        return part
 
     async def body(self) -> bytes:
         body = bytearray()
-        while isinstance(event := await self.receive(), h11.Data):
-            body += event.data
+        while part := await self._body_part():
+            body += part
             if len(body) > _BODY_BYTES_MAX:
                 raise StatusError(StatusCode.INVALID_ARGUMENT, "the request is too large")
         return bytes(body)
 
     async def send(self, data: bytes, content_type: str = "application/json", status: int = 200) -> None:
         """A part of the response."""
-        if self._http.our_state is h11.SEND_RESPONSE:
-            headers = [("content-type", content_type), ("connection", "close"), *FIELDS]
-            await self._send(h11.Response(status_code=status, headers=headers))
-        await self._send(h11.Data(data))
+        if not self._has_begun:
+            self._has_begun = True
+            framing = [CHUNKED, CLOSE] if self._is_chunked else [CLOSE]
+            await self.stream.send_all(response_head(status, [("content-type", content_type), *framing, *FIELDS]))
+        await self.stream.send_all(chunk(data) if self._is_chunked else data)
 
     async def fail(self, code: int, text: str) -> None:
-        encode = error_body if self._http.our_state is h11.SEND_RESPONSE else stream_error
+        encode = stream_error if self._has_begun else error_body
         await self.send(encode(code, text), status=http_status(code))
 
     async def finish(self) -> None:
-        await self._send(h11.EndOfMessage())
-        while self._http.their_state is h11.SEND_BODY:  # closing with unread data would reset the connection
-            await self.receive()
-
-    async def _send(self, event: h11.Event) -> None:
-        await self.stream.send_all(self._http.send(event) or b"")
+        if self._has_begun and self._is_chunked:
+            await self.stream.send_all(LAST_CHUNK)
+        while await self._body_part():  # closing with unread data would reset the connection
+            pass
 
 
 class _Site:
@@ -117,37 +131,37 @@ class _Site:
         self._socket = os.path.join(directory, DIRECTORY_SOCKET)
         self._write = write
         self._pages = read_pages(write)
-        self._hosts = [f"{host}:{port}".removesuffix(":80").encode() for host in (_LOOPBACK, "localhost")]
+        self._hosts = [f"{host}:{port}".removesuffix(":80") for host in (_LOOPBACK, "localhost")]
         self._token = secrets.token_urlsafe(32)
         self.url = f"http://{_LOOPBACK}:{port}{PREFIX}?token={self._token}"
 
     async def serve(self, stream: trio.SocketStream) -> None:
         exchange = _Exchange(stream)
-        with suppress(h11.ProtocolError, trio.BrokenResourceError, trio.TooSlowError, OSError):
-            if isinstance(request := await exchange.receive(), h11.Request):
-                try:
-                    await self._respond(request, exchange)
-                except ApiError as error:
-                    await exchange.fail(error.code, error.text)
-                except MappingError as error:
-                    await exchange.fail(StatusCode.INVALID_ARGUMENT, str(error))
-                await exchange.finish()
+        with suppress(InvalidRequest, trio.BrokenResourceError, trio.TooSlowError, OSError):
+            request = await exchange.head()
+            try:
+                await self._respond(request, exchange)
+            except ApiError as error:
+                await exchange.fail(error.code, error.text)
+            except MappingError as error:
+                await exchange.fail(StatusCode.INVALID_ARGUMENT, str(error))
+            await exchange.finish()
 
-    async def _respond(self, request: h11.Request, exchange: _Exchange) -> None:
-        headers, path = dict(request.headers), request.target.decode("latin-1").partition("?")[0]
-        host = headers.get(b"host", b"")
-        if host not in self._hosts or headers.get(b"origin") not in (None, b"http://" + host):
+    async def _respond(self, request: Head, exchange: _Exchange) -> None:
+        headers, path = request.headers, request.target.partition("?")[0]
+        host = headers.get("host", "")
+        if host not in self._hosts or headers.get("origin") not in (None, f"http://{host}"):
             raise StatusError(StatusCode.PERMISSION_DENIED, "the request is from or for another site")
         if page := self._pages.get(path):
             await exchange.send(page.body, page.content_type)
         elif path != METRICS and path not in _ROUTES:
             raise StatusError(StatusCode.NOT_FOUND, "Not Found")
-        elif not secrets.compare_digest(headers.get(b"trimaran-console-token", b""), self._token.encode()):
+        elif not secrets.compare_digest(headers.get("trimaran-console-token", "").encode(), self._token.encode()):
             raise StatusError(StatusCode.PERMISSION_DENIED, "open the address that `trimaran console` has printed")
         elif path == METRICS:
             await exchange.send(await self._metrics(), "text/plain")
         else:
-            await self._call(_ROUTES[path], headers.get(b"grpc-metadata-trimaran-member", b""), exchange)
+            await self._call(_ROUTES[path], headers.get("grpc-metadata-trimaran-member", ""), exchange)
 
     async def _metrics(self) -> bytes:
         with socket_address(self._socket) as address:
@@ -156,7 +170,7 @@ class _Site:
             await stream.send_all(f"GET {METRICS} HTTP/1.0\r\nHost: localhost\r\n\r\n".encode())
             return b"".join([part async for part in stream]).partition(b"\r\n\r\n")[2]
 
-    async def _call(self, path: str, member: bytes, exchange: _Exchange) -> None:
+    async def _call(self, path: str, member: str, exchange: _Exchange) -> None:
         request, response = map(form_of, _message_types(path))
         body = await exchange.body()
         if path == _WATCH:
@@ -168,12 +182,12 @@ class _Site:
             raise StatusError(StatusCode.PERMISSION_DENIED, "to log in, pass --user to `trimaran console`")
         if not (self._write or path in _REPORTS or is_read(path, message)):
             raise StatusError(StatusCode.PERMISSION_DENIED, "to make changes, pass --write to `trimaran console`")
-        data = await (self._ask(member, path, message) if member.isdigit() else self._backend.call(path, message))
-        await exchange.send(response.encode(data).encode())
+        data = await (self._ask(member, path, message) if member.isdecimal() else self._backend.call(path, message))
+        await exchange.send(response.encode(data))
 
-    async def _ask(self, member: bytes, path: str, message: bytes) -> bytes:
+    async def _ask(self, member: str, path: str, message: bytes) -> bytes:
         """The store forwards the call to that member."""
-        metadata = (("trimaran-member", member.decode()),)
+        metadata = (("trimaran-member", member),)
         _, stream = await self._backend.caller.open(path, require_leader=False, metadata=metadata)
         with closing(stream):
             await stream.send(message)
@@ -184,12 +198,12 @@ class _Site:
         _, stream = await self._backend.caller.open(_WATCH, require_leader=False)
 
         async def forward() -> None:
-            with suppress(anyio.EndOfStream, trio.BrokenResourceError, h11.ProtocolError):
+            with suppress(anyio.EndOfStream, trio.BrokenResourceError):
                 try:
                     for message in messages:
                         await stream.send(message)
                     while True:
-                        await exchange.send(b'{"result":%s}\n' % response.encode(await stream.receive()).encode())
+                        await exchange.send(b'{"result":%s}\n' % response.encode(await stream.receive()))
                 except ApiError as error:
                     await exchange.fail(error.code, error.text)
             nursery.cancel_scope.cancel()

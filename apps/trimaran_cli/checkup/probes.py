@@ -13,8 +13,8 @@ from email.utils import parsedate_to_datetime
 from pathlib import Path
 from typing import Final, NamedTuple
 
-import h11
 import trio
+from httptools import HttpParserError, HttpParserUpgrade, HttpResponseParser
 
 from trimaran_client.remote.dialling import dial
 from trimaran_client.remote.endpoint import ServerEndpoint, parse_endpoint
@@ -42,37 +42,61 @@ class Scrape(NamedTuple):
     clock: Clock | None
 
 
+class _Response:
+    """Filled by httptools."""
+
+    def __init__(self) -> None:
+        self.headers: dict[bytes, bytes] = {}
+        self.body = bytearray()
+        #: When its headers had arrived.
+        self.received = 0.0
+        self.is_complete = False
+
+    def on_header(self, name: bytes, value: bytes) -> None:
+        self.headers[name.lower()] = value
+
+    def on_headers_complete(self) -> None:
+        self.received = time.time()
+
+    def on_body(self, data: bytes) -> None:
+        self.body += data
+
+    def on_message_complete(self) -> None:
+        self.is_complete = True
+
+
 async def scrape(url: str, context: ssl.SSLContext, timeout_s: float) -> Scrape:
     async with _connection(url, context, timeout_s) as (endpoint, stream):
-        http = h11.Connection(h11.CLIENT)
-        request = h11.Request(method="GET", target="/metrics", headers=[("host", endpoint.authority)])
         sent = time.time()
-        await stream.send_all(http.send(request) + http.send(h11.EndOfMessage()))
-        response = await _next_event(http, stream)
-        received = time.time()
-        if not isinstance(response, h11.Response) or response.status_code != 200:
-            raise ProbeFailed(f"HTTP status {getattr(response, 'status_code', 'missing')}")
-        body = bytearray()
-        while isinstance(event := await _next_event(http, stream), h11.Data):
-            body += event.data
-            if len(body) > _BODY_BYTES_MAX:
-                raise ProbeFailed(f"the response is larger than {_BODY_BYTES_MAX} bytes")
-        metrics = Metrics.parse(body.decode(errors="replace"))
+        await stream.send_all(f"GET /metrics HTTP/1.1\r\nhost: {endpoint.authority}\r\n\r\n".encode())
+        response = await _receive(stream)
+        metrics = Metrics.parse(response.body.decode(errors="replace"))
         if metrics.number("etcd_server_has_leader") is None:
             raise ProbeFailed("the response has no etcd metrics")
-        date = dict(response.headers).get(b"date")
-        return Scrape(metrics, _clock(date.decode(), sent, received) if date else None)
+        date = response.headers.get(b"date")
+        return Scrape(metrics, _clock(date.decode(), sent, response.received) if date else None)
+
+
+async def _receive(stream: trio.abc.Stream) -> _Response:
+    """Raises ProbeFailed unless the response is complete, and has the status 200."""
+    response, size = _Response(), 0
+    parser = HttpResponseParser(response)
+    while not response.is_complete and (data := await stream.receive_some()):
+        parser.feed_data(data)
+        size += len(data)
+        if response.received and parser.get_status_code() != 200:
+            raise ProbeFailed(f"HTTP status {parser.get_status_code()}")
+        if size > _BODY_BYTES_MAX:
+            raise ProbeFailed(f"the response is larger than {_BODY_BYTES_MAX} bytes")
+    ends_with_connection = response.received and not response.headers.keys() & {b"content-length", b"transfer-encoding"}
+    if not (response.is_complete or ends_with_connection):
+        raise ProbeFailed("the connection was closed before the end of the response")
+    return response
 
 
 def _clock(date: str, sent: float, received: float) -> Clock:
     """The date is rounded down to a second, and was written between the two times."""
     return Clock(parsedate_to_datetime(date).timestamp() + 0.5 - (sent + received) / 2, 0.5 + (received - sent) / 2)
-
-
-async def _next_event(http: h11.Connection, stream: trio.abc.Stream) -> object:
-    while (event := http.next_event()) is h11.NEED_DATA:
-        http.receive_data(bytes(await stream.receive_some()))
-    return event
 
 
 async def presented_certificate(url: str, unverified: ssl.SSLContext, timeout_s: float) -> Certificate:
@@ -118,7 +142,7 @@ async def _connection(
                     yield endpoint, raw
     except trio.TooSlowError:
         raise ProbeFailed(f"no response within {timeout_s:g} s") from None
-    except (OSError, DialFailed, ValueError, trio.BrokenResourceError, h11.ProtocolError) as error:
+    except (OSError, DialFailed, ValueError, trio.BrokenResourceError, HttpParserError, HttpParserUpgrade) as error:
         cause = error.__cause__ if isinstance(error.__cause__, OSError) else error
         raise ProbeFailed(describe_error(cause) if isinstance(cause, OSError) else str(cause)) from error
 

@@ -6,7 +6,7 @@ call.py        one RPC, and the session of a connection
 reads.py       the requests that can be repeated
 gateway/       the API as JSON over HTTP, and pages
 metrics/       counters, and the format of /metrics
-http1.py       HTTP/1.1 on the same port
+http1.py       HTTP/1.1 on the same port; http1_reader.py and http1_writer.py have its syntax
 h2web.py       a request of the gateway over HTTP/2
 dates.py       the current time in HTTP's format
 client_tls.py  TLS of the client ports, by etcd's flags

@@ -10,6 +10,7 @@ import errno
 import socket
 import sys
 from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from itertools import count, islice
 from typing import Final
 
@@ -28,7 +29,7 @@ from trimaran_etcd.dates import Dates
 from trimaran_etcd.deadlines import DeadlineWheel
 from trimaran_etcd.gateway.origins import Origins, host_name
 from trimaran_etcd.gateway.queue import SliceQueue
-from trimaran_etcd.gateway.site import Site, SiteMetrics
+from trimaran_etcd.gateway.site import Site, SiteMetrics, Sites
 from trimaran_etcd.grpc import head_parser
 from trimaran_etcd.listeners import Listener, Serves
 from trimaran_etcd.metrics.calls import CallMetrics
@@ -148,9 +149,8 @@ class EtcdFrontend:
                 shown = frozenset(path for each in self._pages for path in ("/", *each.pages))
                 own = self._pages[-1].methods if self._pages else None
                 parse = head_parser(served.methods, shown, own, self._calls, self._origins)
-                site, probes = self._make_sites()
                 self._shared = shared = FrontendState(
-                    self._context, self._options, parse, poll, self._ended, site, probes, handshakes
+                    self._context, self._options, parse, poll, self._ended, self._make_sites(), handshakes
                 )
                 self._served.at_turn_end(shared.flush)
                 nursery.start_soon(poll.run, shared.flush)
@@ -313,15 +313,12 @@ class EtcdFrontend:
 
     # ---- the gateway
 
-    def _make_sites(self) -> tuple[Site, Site]:
-        """The sites of the client port and of --listen-metrics-urls."""
-        served, options = self._served, self._options
+    def _make_sites(self) -> Sites:
+        options = self._options
         metrics = SiteMetrics(self._calls, self._checks, self._exposition.text)
-        dates = Dates()
-        return (
-            Site(served, self._context, self._origins, options.enable_grpc_gateway, self._pages, dates, metrics),
-            Site(served, self._context, self._origins, gateway=False, date=dates, metrics=metrics, probes_only=True),
-        )
+        site = partial(Site, self._served, self._context, self._origins, date=Dates(), metrics=metrics)
+        for_clients = partial(site, options.enable_grpc_gateway, self._pages)
+        return Sites(for_clients(), for_clients(hosts=options.hosts), site(gateway=False, probes_only=True))
 
     # ---- metrics
 

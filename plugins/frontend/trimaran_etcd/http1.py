@@ -1,15 +1,15 @@
-"""One HTTP/1.1 connection on the server's side, with h11: takes and returns bytes. Its requests go to the gateway.
+"""One HTTP/1.1 connection on the server's side: takes and returns bytes. Its requests go to the gateway.
 
 Pure: the time is an argument. Output is collected in `out`; the owner sends it and calls `on_sent`. If `more` is set,
 not all input was handled, and the owner must call `proceed` later.
 
 Invariants
 * One request at a time. Further input waits; above BACKLOG_BYTES_MAX nothing more is read (`full`).
-* A turn handles EVENTS_PER_TURN events of h11, each about ten microseconds, however small a client makes them. Events
+* A turn handles EVENTS_PER_TURN events (a head, a part of a body, or its end), however small a client makes them. Parts
   with hardly any data have a limit, like HTTP/2's control frames.
-* The headers of a request are limited to 32 KiB (by h11), its body by its exchange. Incomplete requests and unread
-  output count in the limits for all connections (`h2/shared_limits.py`).
-Source: RFC 9112; h11's docs; Go net/http server.go (a closed connection ends its call; 413 closes).
+* The body of a request is limited by its exchange. Incomplete requests and unread output count in the limits for all
+  connections (`h2/shared_limits.py`).
+Source: RFC 9112; Go net/http server.go (a closed connection ends its call; 413 closes).
 """
 
 from __future__ import annotations
@@ -18,11 +18,11 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 from urllib.parse import unquote
 
-import h11
-
 from trimaran.api.errors import RequestTooManyRequests
 from trimaran_etcd.gateway.exchange import JSON, TEXT, Exchange, Fields, FixedResponse, Request, too_large
 from trimaran_etcd.gateway.statuses import reason
+from trimaran_etcd.http1_reader import Head, InvalidRequest, RequestReader
+from trimaran_etcd.http1_writer import CHUNKED, CLOSE, CONTINUE, LAST_CHUNK, chunk, response_head
 from trimaran_h2.budget import Budget
 
 if TYPE_CHECKING:
@@ -31,8 +31,6 @@ if TYPE_CHECKING:
     from trimaran_h2.frames import ErrorCode
 
 EVENTS_PER_TURN: Final = 32
-#: The same as for a header block of HTTP/2, so that both accept the same long tokens.
-HEAD_BYTES_MAX: Final = 32 * 1024
 BACKLOG_BYTES_MAX: Final = 64 * 1024
 #: Output that may wait for a client that reads slowly. Above this, a stream must wait.
 OUT_HIGH_BYTES: Final = 256 * 1024
@@ -42,43 +40,15 @@ SMALL_CHUNKS_BURST: Final = 1000
 SMALL_CHUNKS_PER_S: Final = 100.0
 TOO_MANY: Final = RequestTooManyRequests()
 
-#: h11 state for every connection that has sent its last response.
-_OVER: Final = h11.Connection(h11.SERVER)
-_OVER.send_failed()
+#: The states of a connection: without a request, before the response to one, within that response, and after the last.
+_IDLE: Final = 0
+_ASKED: Final = 1
+_RESPONDING: Final = 2
+_OVER: Final = 3
 
 
 class Http1Connection:
     """See the module. Also the `ResponseSink` of the current request."""
-
-    __slots__ = (
-        "_ahead",
-        "_backlog",
-        "_budget",
-        "_common_name",
-        "_connection",
-        "_draining",
-        "_exchange",
-        "_head_only",
-        "_held",
-        "_now",
-        "_on_output",
-        "_open_counted",
-        "_peer",
-        "_received",
-        "_site",
-        "_starved",
-        "_unread",
-        "_unsent",
-        "_usage",
-        "_waiting",
-        "_written",
-        "failed",
-        "finished",
-        "more",
-        "out",
-        "out_bytes",
-        "requests",
-    )
 
     def __init__(
         self,
@@ -96,17 +66,19 @@ class Http1Connection:
         self._now = now
         self._peer = peer
         self._common_name = common_name
-        self._connection = h11.Connection(h11.SERVER, max_incomplete_event_size=HEAD_BYTES_MAX)
-        self._ahead: h11.Event | None = None
+        self._reader = RequestReader()
+        self._state = _IDLE
+        #: That of the current request; an empty one if there is none.
+        self._head = Head()
+        #: Whether the exchange has yet to learn that its body is complete.
+        self._is_end_due = False
+        self._is_last = False
         self._budget = Budget(SMALL_CHUNKS_BURST, SMALL_CHUNKS_PER_S, now)
         self._exchange: Exchange | None = None
-        self._head_only = False
         self._received = 0  # bytes of the current body
-        self._backlog = 0  # received bytes that are not handled yet
         self._held = 0
         self._open_counted = False
         self._starved = False
-        self._draining = False
         self._waiting = False
         self._unread = 0
         self._unsent = 0
@@ -124,8 +96,7 @@ class Http1Connection:
         """Process received bytes. Never raises, whatever the client sends."""
         if self.finished or self.failed:
             return
-        self._backlog += len(data)
-        self._connection.receive_data(data)
+        self._reader.add(data)
         self.proceed(now)
 
     def proceed(self, now: float) -> None:
@@ -134,24 +105,21 @@ class Http1Connection:
         self.more = False
         try:
             for _ in range(EVENTS_PER_TURN):
-                if self.finished or self.failed:
-                    break
-                if not self._step():
-                    self._backlog = len(self._connection.trailing_data[0])
+                if self.finished or self.failed or not self._step():
                     break
             else:
                 self.more = True
                 self._on_output()
-        except h11.RemoteProtocolError as error:
-            self._refuse(error.error_status_hint)
+        except InvalidRequest as error:
+            self._refuse(error.args[0])
         if self.finished or self.failed:
-            self._forget_backlog()
+            self._reader.clear()
         self._hold()
 
-    def _forget_backlog(self) -> None:
-        """Drop the input after the last request. It is useless, but h11 would keep it."""
-        self._connection = _OVER
-        self._backlog = 0
+    @property
+    def _backlog(self) -> int:
+        """Received bytes that are not handled yet."""
+        return self._reader.waiting_bytes
 
     @property
     def full(self) -> bool:
@@ -169,8 +137,7 @@ class Http1Connection:
             return "head" if self._backlog or not self.requests else "idle"
         if self._backlog > BACKLOG_BYTES_MAX:
             return "behind"
-        body_open = self._connection.their_state is h11.SEND_BODY
-        return "body" if body_open and not self._exchange.streaming else "call"
+        return "body" if self._reader.has_body and not self._exchange.streaming else "call"
 
     def on_sent(self) -> None:
         """Everything in `out` was sent."""
@@ -190,7 +157,7 @@ class Http1Connection:
 
     def drain(self) -> None:
         """Accept no more requests. The response to the current one says that it is the last."""
-        self._draining = True
+        self._is_last = True
         if self._exchange is None:
             self.finished = True
         else:
@@ -202,7 +169,9 @@ class Http1Connection:
         exchange, self._exchange = self._exchange, None
         self.finished = True
         self.out.clear()
-        self.out_bytes = self._backlog = 0
+        self.out_bytes = 0
+        self._reader.clear()
+        self._state = _OVER
         if exchange is not None:
             exchange.on_lost()
         self._count_open(False)
@@ -245,7 +214,7 @@ class Http1Connection:
             self._on_output()
 
     def on_starved(self) -> None:
-        if self._exchange is None or self._connection.our_state is not h11.SEND_RESPONSE:
+        if self._exchange is None or self._state != _ASKED:
             self.failed = True
             self._on_output()
         else:
@@ -254,47 +223,46 @@ class Http1Connection:
     # ---- receiving
 
     def _step(self) -> bool:
-        """Handle one event. False if there is none, or if it must wait for another turn."""
-        event, self._ahead = self._ahead or self._connection.next_event(), None
-        if isinstance(event, h11.Request):
-            self._open(event)
-        elif isinstance(event, h11.Data):
-            # The response may begin with this data, and the connection can only be kept open if the request is
-            # complete. After "connection: close", Python's http.client releases the socket. A client like Patroni,
-            # which reads a watch in one thread and ends it from another, could then not do that.
-            ahead = self._connection.next_event()
-            self._ahead = ahead if isinstance(ahead, h11.Event) else None
-            self._take(bytes(event.data))
-        elif isinstance(event, h11.EndOfMessage):
-            if self._exchange is not None:
-                self._exchange.on_end()
-        elif isinstance(event, h11.ConnectionClosed):
-            self.finished = True
-        else:
+        """Handle one event. False if there is none."""
+        reader = self._reader
+        if self._state == _IDLE:
+            head = reader.take_head() if reader.waiting_bytes else None
+            if head is not None:
+                self._open(head)
+            return head is not None
+        if reader.has_body and (data := reader.take_body()):
+            self._take(data)
+            return True
+        if reader.has_body or not self._is_end_due:
             return False
+        self._is_end_due = False
+        if self._exchange is not None:
+            self._exchange.on_end()
         return True
 
-    def _open(self, event: h11.Request) -> None:
+    def _open(self, head: Head) -> None:
+        self._head, self._state = head, _ASKED
         self._received = 0
-        self._head_only = event.method == b"HEAD"
-        request = _request(event, self._peer, self._common_name)
+        self._is_end_due = True
+        self._is_last = self._is_last or not head.keeps_alive
         streams = self._usage.streams
+        exchange: Exchange
         if streams.total >= streams.limit and streams.refuses(0, 1):
-            self._exchange = FixedResponse(self, 503, (("content-type", TEXT),), b"too many open requests\n")
+            exchange = FixedResponse(self, 503, (("content-type", TEXT),), b"too many open requests\n")
         else:
             self._count_open(True)
-            exchange = self._site.open(request, self)
-            if self._connection.our_state is not h11.SEND_RESPONSE:
+            exchange = self._site.open(_request(head, self._peer, self._common_name), self)
+            if self._state != _ASKED:
                 return  # the response was immediate
-            self._exchange = exchange
-        length = request.headers.get("content-length", "0")
-        if not self._exchange.streaming and int(length) > self._exchange.body_bytes_max:
+        self._exchange = exchange
+        if not exchange.streaming and head.length > exchange.body_bytes_max:
             self._too_large()
-        elif self._connection.they_are_waiting_for_100_continue:
-            self._put(self._connection.send(h11.InformationalResponse(status_code=100, headers=[])))
+        elif head.knows_chunks and head.headers.get("expect", "").lower() == "100-continue":
+            self._put(CONTINUE)
 
     def _take(self, data: bytes) -> None:
-        if len(data) < SMALL_CHUNK_BYTES and not self._budget.take(self._now):
+        # The last part is free: otherwise the budget would limit the number of small requests.
+        if len(data) < SMALL_CHUNK_BYTES and self._reader.has_body and not self._budget.take(self._now):
             self._refuse(429)
             return
         exchange = self._exchange
@@ -318,9 +286,9 @@ class Http1Connection:
         """Respond to an invalid request with an error, if that is still possible, and end the connection."""
         if self._exchange is not None:
             self._exchange.on_lost()
-        if self._connection.our_state in (h11.IDLE, h11.SEND_RESPONSE):
-            self.respond(status, (("content-type", TEXT), ("connection", "close")), reason(status).encode() + b"\n")
-            self.finished = True
+        if self._state in (_IDLE, _ASKED):
+            self._state, self._is_last = _ASKED, True
+            self.respond(status, (("content-type", TEXT),), reason(status).encode() + b"\n")
         else:
             self.failed = True
             self._on_output()
@@ -351,39 +319,42 @@ class Http1Connection:
     # ---- the sink
 
     def respond(self, status: int, fields: Fields, body: bytes) -> None:
-        connection = self._connection
-        if connection.our_state not in (h11.IDLE, h11.SEND_RESPONSE):
+        if self._state != _ASKED:
             return
         self._send_head(status, [*fields, ("content-length", str(len(body)))])
-        if body and not self._head_only:
-            self._put(connection.send(h11.Data(data=body)))
+        if self._head.method != "HEAD":
+            self._put(body)
         self._finish()
 
     def begin(self, status: int, fields: Fields) -> None:
-        if self._connection.our_state is h11.SEND_RESPONSE:
-            self._send_head(status, list(fields))
+        if self._state == _ASKED:
+            self._send_head(status, [*fields, CHUNKED] if self._head.knows_chunks else list(fields))
 
     def _send_head(self, status: int, fields: list[tuple[str, str]]) -> None:
-        connection = self._connection
-        if (self._draining or connection.their_state in (h11.SEND_BODY, h11.ERROR)) and not any(
-            name == "connection" for name, _ in fields
-        ):
-            fields.append(("connection", "close"))
+        self._state = _RESPONDING
+        # The rest of the body may never be read. Say "close" only then: Python's http.client releases its socket at
+        # that word, so a client like Patroni could not end a watch from another thread.
+        self._is_last = self._is_last or self._reader.has_body
+        if self._is_last:
+            fields.append(CLOSE)
         if date := self._site.date():
             fields.append(("date", date))
-        self._put(connection.send(h11.Response(status_code=status, headers=fields, reason=reason(status).encode())))
+        self._put(response_head(status, fields))
 
     def write(self, data: bytes) -> bool:
-        if self._connection.our_state is h11.SEND_BODY:
-            self._put(self._connection.send(h11.Data(data=data)))
+        if self._state == _RESPONDING:
+            self._put(chunk(data) if self._head.knows_chunks else data)
         if self.out_bytes + self._unsent <= OUT_HIGH_BYTES:
             return True
         self._waiting = True
         return False
 
     def finish(self) -> None:
-        if self._connection.our_state is h11.SEND_BODY:
-            self._finish()
+        if self._state != _RESPONDING:
+            return
+        if self._head.knows_chunks:
+            self._put(LAST_CHUNK)
+        self._finish()
 
     def held_changed(self) -> None:
         self._hold()
@@ -398,23 +369,22 @@ class Http1Connection:
         return bool(large and usage.unread.total and usage.refuses_unread(self._unread, size))
 
     def _finish(self) -> None:
-        connection = self._connection
-        self._put(connection.send(h11.EndOfMessage()))
         self._exchange = None
+        self._head = Head()
         self._waiting = False
         self.requests += 1
         self._count_open(False)
-        if connection.our_state is h11.DONE and connection.their_state is h11.DONE and not self._draining:
-            connection.start_next_cycle()
+        if self._is_last:
+            self._state, self.finished = _OVER, True
+            self._reader.clear()
+            self._hold()
+        else:
+            self._state = _IDLE
             # Further input from the client is handled in a later turn.
             self.more = self._backlog > 0
-        else:
-            self.finished = True
-            self._forget_backlog()
-            self._hold()
         self._on_output()
 
-    def _put(self, data: bytes | None) -> None:
+    def _put(self, data: bytes) -> None:
         if not data:
             return
         if not self.out:
@@ -431,13 +401,9 @@ class Http1Connection:
             self._unread = unread
 
 
-def _request(event: h11.Request, peer: str, common_name: str) -> Request:
-    target = event.target.decode("latin-1")
+def _request(head: Head, peer: str, common_name: str) -> Request:
+    target = head.target
     if target.startswith(("http://", "https://")):  # the form for requests to a proxy
         target = "/" + target.partition("://")[2].partition("/")[2]
     path, _, query = target.partition("?")
-    headers: dict[str, str] = {}
-    for raw_name, raw_value in event.headers:
-        name, value = raw_name.decode("latin-1"), raw_value.decode("latin-1")
-        headers[name] = f"{headers[name]}, {value}" if name in headers else value
-    return Request(event.method.decode("latin-1"), unquote(path), query, headers, peer, common_name)
+    return Request(head.method, unquote(path) if "%" in path else path, query, head.headers, peer, common_name)

@@ -27,7 +27,7 @@ from trimaran.hooks.activity import OpenConnection
 from trimaran_etcd.call import CallSession
 from trimaran_etcd.client_tls import ClientPipe, describe_tls_error
 from trimaran_etcd.context import CallContext
-from trimaran_etcd.gateway.site import Site
+from trimaran_etcd.gateway.site import Site, Sites
 from trimaran_etcd.grpc import RequestHead
 from trimaran_etcd.h2.connection import Connection, Limits
 from trimaran_etcd.h2.shared_limits import SharedUsage
@@ -99,10 +99,8 @@ class FrontendState:
         "limits_for_any_pings",
         "on_end",
         "parse",
-        "plain_site",
         "poll",
-        "probes",
-        "site",
+        "sites",
         "tick",
         "timeouts_s",
         "usage",
@@ -116,8 +114,7 @@ class FrontendState:
         parse: Callable[[Fields], RequestHead],
         poll: Poll,
         on_end: Callable[[ClientWire], None],
-        site: Site,
-        probes: Site,
+        sites: Sites,
         handshakes: Poll | None = None,
     ) -> None:
         """`handshakes` watches the connections that are in their TLS handshake, instead of `poll`."""
@@ -132,9 +129,7 @@ class FrontendState:
         self.parse = parse
         self.poll = poll
         self.on_end = on_end
-        self.site = site
-        self.plain_site = site.only_for(options.hosts)
-        self.probes = probes
+        self.sites = sites
         self.dirty: list[ClientWire] = []
         self.tick = 0
         self._queued = False
@@ -422,7 +417,7 @@ class ClientWire:
 
     @property
     def _site(self) -> Site:
-        return self._shared.plain_site if self._tls is None else self._shared.site
+        return self._shared.sites.plain if self._tls is None else self._shared.sites.secure
 
     @property
     def _limits(self) -> Limits:
@@ -447,7 +442,7 @@ class ClientWire:
                 self._break()  # HTTP has its own ports; other clients would not understand a response
                 return
             self._http1 = http1 = Http1Connection(
-                shared.probes if self._serves is Serves.METRICS else self._site,
+                shared.sites.probes if self._serves is Serves.METRICS else self._site,
                 shared.usage,
                 self._on_output,
                 now,

@@ -36,7 +36,7 @@ from trimaran.mvcc.store import SLICE_KEYS
 from trimaran.runtime.access import passwords
 from trimaran.runtime.links import peer, peers
 from trimaran.runtime.storage.wrappers import NO_WRAPPERS
-from trimaran_etcd import frontend, http1
+from trimaran_etcd import frontend, http1, http1_reader
 from trimaran_etcd.context import OVERHEAD_BYTES, RESPONSE_DROPPED
 from trimaran_etcd.gateway import mapping
 from trimaran_etcd.gateway.call import DOCUMENTS_PER_TURN
@@ -125,7 +125,7 @@ ROWS: dict[str, list[float]] = {
     "pings without a call, or closer than 5 s": [PING_STRIKES_MAX],
     "handshake, preface, a header block, an HTTP/1.1 request": [OPTIONS.handshake_timeout],
     "a client that reads none of its pending responses": [OPTIONS.write_timeout],
-    "an HTTP/1.1 request line and headers": [http1.HEAD_BYTES_MAX],
+    "an HTTP/1.1 request line and headers": [http1_reader.HEAD_BYTES_MAX],
     "the body of a JSON request": [(config.MAX_REQUEST_BYTES + OVERHEAD_BYTES) * 4 // 3 + 64 * 1024],
     "the body of a request for a page": [PAGE_BODY_BYTES_MAX],
     "values in a JSON request": [mapping.VALUES_MAX, mapping.DEPTH_MAX],

@@ -11,7 +11,6 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Mapping
-from contextlib import nullcontext
 from typing import Final
 
 from google.protobuf.message import DecodeError, EncodeError
@@ -193,8 +192,11 @@ class JsonCall(Exchange):
     def on_turn(self) -> None:
         """Start a unary call, or repeat a read whose response did not fit."""
         try:
-            with nullcontext() if self._span is None else self._span.current():
+            if self._span is None:
                 self._route.method.start(self, self._request)
+            else:
+                with self._span.current():
+                    self._route.method.start(self, self._request)
         except Exception as error:  # noqa: BLE001, RUF100
             self._broken(error)
 
@@ -291,7 +293,7 @@ class JsonCall(Exchange):
     def _encoded(self, message: bytes) -> bytes | None:
         """None if this has ended the call: a plugin's response may be nested more deeply than protobuf decodes."""
         try:
-            return self._route.response.encode(message).encode()
+            return self._route.response.encode(message)
         except DecodeError as error:
             self._context.log_failure("answer_not_written", self, error)
             self._give_up(HANDLER_FAILED.code, HANDLER_FAILED.text)
@@ -381,8 +383,7 @@ class JsonCall(Exchange):
     def _next_slices(self) -> None:
         message = self._waiting[0]
         assert message is not None
-        pieces = self._pieces
-        self._slices = write_slices(self._route.response, message, lambda text: pieces.append(text.encode()))
+        self._slices = write_slices(self._route.response, message, self._pieces.append)
 
     def _queue(self) -> None:
         if not self._queued:

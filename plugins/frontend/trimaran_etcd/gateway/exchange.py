@@ -1,13 +1,12 @@
 """Exchanges: a request and its response, in a form for both HTTP versions.
 
 Owns the interface between connections and gateway. `http1.py` and `h2web.py` create a `Request`, implement a
-`ResponseSink` for it, and feed the `Exchange` returned by `Site.open`. Knows neither frames nor h11.
+`ResponseSink` for it, and feed the `Exchange` returned by `Site.open`. Knows neither frames nor chunks.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
 from typing import Final, Protocol
 
 from trimaran.api.errors import StatusCode, Stopped
@@ -24,19 +23,21 @@ NOSNIFF: Final = ("x-content-type-options", "nosniff")
 PAGE_BODY_BYTES_MAX: Final = 64 * 1024
 
 
-@dataclass(frozen=True, slots=True)
 class Request:
     """`path` is percent-decoded, `query` is not.
 
     Names in `headers` are in lower case; values of the same name are joined.
     """
 
-    method: str
-    path: str
-    query: str
-    headers: Mapping[str, str]
-    peer: str
-    common_name: str
+    def __init__(
+        self, method: str, path: str, query: str, headers: Mapping[str, str], peer: str, common_name: str
+    ) -> None:
+        self.method = method
+        self.path = path
+        self.query = query
+        self.headers = headers
+        self.peer = peer
+        self.common_name = common_name
 
 
 class ResponseSink(Protocol):

@@ -5,8 +5,7 @@ values left out, 64-bit integers as strings, bytes as base64, enums as names. In
 as numbers or strings, base64 in both alphabets with or without padding; unknown fields and enum names are ignored. A
 field that is given twice (in one spelling or both) is refused, and so are two mutually exclusive fields: the
 intended value is unknown, and a put or delete might use the wrong one. Written by hand because every request passes
-here (measured: 4 us to read a Range instead of 22 with `json_format`, 53 to write a response of eight keys instead of
-90), and because `json_format` ignores invalid base64.
+here, where `json_format` takes several times as long, and because `json_format` ignores invalid base64.
 Unlike in proto3's rules, well-known types such as Timestamp are objects like any other message. Extensions are omitted.
 Source: protobuf.dev/programming-guides/json; etcd server/embed/serve.go (UseProtoNames, DiscardUnknown).
 """
@@ -17,13 +16,13 @@ import json
 import math
 import re
 import struct
-from base64 import b64encode
 from binascii import a2b_base64
 from collections import Counter
 from collections.abc import Callable, Mapping
 from decimal import Decimal, InvalidOperation
 from typing import Any, Final, cast
 
+import msgspec
 from google.protobuf.descriptor import Descriptor, EnumDescriptor, FieldDescriptor
 from google.protobuf.message import DecodeError, Message
 from google.protobuf.message_factory import GetMessageClass
@@ -81,8 +80,9 @@ def _object(members: list[tuple[str, Any]]) -> dict[str, Any]:
     return found
 
 
+#: Not msgspec's, which cannot report a field that appears twice.
 _DECODER: Final = json.JSONDecoder(parse_float=_decimal, parse_constant=_refuse_constant, object_pairs_hook=_object)
-_dumps: Final = json.JSONEncoder(separators=(",", ":"), check_circular=False).encode
+_encode: Final = msgspec.json.Encoder().encode
 
 
 def parse(body: bytes) -> Any:
@@ -103,8 +103,6 @@ def parse(body: bytes) -> Any:
 
 class Form:
     """How to read and write messages of one type. `message` is the class."""
-
-    __slots__ = ("choices", "message", "name", "readers", "submessages", "writers")
 
     def __init__(self, name: str, message: Callable[..., Message]) -> None:
         self.name = name
@@ -150,7 +148,7 @@ class Form:
                 raise MappingError(f"{self.name}: only one of {made[choice]!r} and {name!r} can be set")
 
     def write(self, message: Message) -> dict[str, Any]:
-        """The message as a dictionary for `json`."""
+        """The message as a dictionary for msgspec, which writes bytes as base64."""
         writers = self.writers
         written = {}
         for field, value in message.ListFields():
@@ -159,13 +157,14 @@ class Form:
                 written[known[0]] = known[1](value)
         return written
 
-    def encode(self, data: bytes) -> str:
+    def encode(self, data: bytes) -> bytes:
         """The JSON text of a message in wire form."""
-        return _dumps(self.write(self.message.FromString(data)))  # type: ignore[attr-defined]
+        return _encode(self.write(self.message.FromString(data)))  # type: ignore[attr-defined]
 
 
 def dumps(value: Mapping[str, Any]) -> bytes:
-    return _dumps(value).encode()
+    """For texts of any origin: unlike msgspec, `json` also escapes half a surrogate pair."""
+    return json.dumps(value, separators=(",", ":")).encode()
 
 
 def _shown(value: Any) -> str:
@@ -196,10 +195,6 @@ def _read_bytes(value: Any, _depth: int) -> bytes:
         return a2b_base64(plain, strict_mode=True)
     except ValueError as error:
         raise MappingError(f"illegal base64 data: {error}") from error
-
-
-def _write_bytes(value: bytes) -> str:
-    return b64encode(value).decode()
 
 
 def _read_text(value: Any, _depth: int) -> str:
@@ -247,7 +242,7 @@ def _real_reader(largest: float) -> Reader:
 
 
 def _write_double(value: float) -> float | str:
-    return value if math.isfinite(value) else _dumps(value)
+    return value if math.isfinite(value) else json.dumps(value)
 
 
 def _write_float(value: float) -> float | str:
@@ -318,7 +313,11 @@ def _map_reader(key: FieldDescriptor, read: Reader) -> Reader:
 
 
 def _map_writer(write: Writer) -> Writer:
-    return lambda values: {key: write(values[key]) for key in sorted(values)}
+    return lambda values: {_map_key(key): write(values[key]) for key in sorted(values)}
+
+
+def _map_key(key: object) -> str:
+    return key if isinstance(key, str) else json.dumps(key)
 
 
 def _scalar(field: FieldDescriptor) -> tuple[Reader, Writer]:
@@ -330,7 +329,7 @@ def _scalar(field: FieldDescriptor) -> tuple[Reader, Writer]:
     if kind in _REAL_MAX:
         return _real_reader(_REAL_MAX[kind]), _write_float if kind == _F.CPPTYPE_FLOAT else _write_double
     plain: Mapping[int, tuple[Reader, Writer]] = {
-        _F.TYPE_BYTES: (_read_bytes, _write_bytes),
+        _F.TYPE_BYTES: (_read_bytes, _same),
         _F.TYPE_STRING: (_read_text, _same),
         _F.TYPE_BOOL: (_read_bool, _same),
     }

@@ -16,6 +16,9 @@ from trimaran_etcd.gateway.exchange import JSON, NOSNIFF
 
 #: A browser requests such a path unchanged, and from the same origin.
 _SCRIPT_PATH: Final = re.compile(r"(/\w[\w.-]*)+", re.ASCII)
+#: RFC 9110, section 5. A line break in a header would begin another one.
+_HEADER_NAME: Final = re.compile(r"[\w!#$%&'*+.^`|~-]+", re.ASCII)
+_HEADER_VALUE: Final = re.compile(r"[\t -~]*")
 _SCRIPT_TYPES: Final = ("text/javascript", "application/javascript")
 
 
@@ -25,13 +28,22 @@ class _Menu(NamedTuple):
 
 
 def with_menu(plugins: Sequence[Pages]) -> Sequence[Pages]:
-    """The plugins' pages, and their menu if there are any. Raises PagesError for an invalid item."""
+    """The plugins' pages, and their menu if there are any. Raises PagesError for an invalid item or header."""
     if not plugins:
         return plugins
+    for each in plugins:
+        for path, page in each.pages.items():
+            _check_headers(path, page)
     items = [_checked(item, each.pages) for each in plugins for item in getattr(each, "menu", ())]
     body = json.dumps([item._asdict() for item in items]).encode()
     page = Page(JSON, body, (NOSNIFF, ("cache-control", "no-cache")))
     return [*plugins, _Menu({MENU_PATH: page}, plugins[-1].methods)]
+
+
+def _check_headers(path: str, page: Page) -> None:
+    for name, value in (("content-type", page.content_type), *page.fields):
+        if not (_HEADER_NAME.fullmatch(name) and _HEADER_VALUE.fullmatch(value)):
+            raise PagesError(f"the page {path} has the invalid header {name!r}: {value!r}; use one line of ASCII")
 
 
 def _checked(item: MenuItem, pages: Mapping[str, Page]) -> MenuItem:

@@ -7,8 +7,6 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Collection, Mapping, Sequence
-from copy import copy
-from dataclasses import replace
 from html import escape
 from typing import Final, NamedTuple
 from urllib.parse import quote
@@ -73,11 +71,12 @@ class Site:
         date: Callable[[], str] = lambda: "",
         metrics: SiteMetrics | None = None,
         probes_only: bool = False,
+        hosts: Collection[str] = (),
     ) -> None:
         """Without `gateway` there are only pages. `pages` are from plugins.
 
         `date` returns the Date header of a response, or "" for none. Without `metrics`, /metrics is empty.
-        `probes_only` serves only /metrics and the health pages.
+        `probes_only` serves only /metrics and the health pages. If there are `hosts`, a request's Host must be one of them.
         """
         metrics = metrics or SiteMetrics(CallMetrics(), CheckMetrics(), lambda: b"")
         self._counted = metrics
@@ -87,7 +86,7 @@ class Site:
         self._origins = origins or Origins()
         self._routes = make_routes(served.methods, metrics.calls) if gateway else {}
         self._gateway = gateway
-        self._hosts: Collection[str] = ()
+        self._hosts = hosts
         self._shown = {path: page for each in pages for path, page in each.pages.items()}
         #: The redirect for "/": the page with the shortest path.
         self._start = min(
@@ -101,12 +100,6 @@ class Site:
             METRICS: self._metrics,
             **dict.fromkeys(CHECKS, self._health),
         }
-
-    def only_for(self, hosts: Collection[str]) -> Site:
-        """The same site, limited to requests whose Host is in `hosts`; unlimited if that is empty."""
-        site = copy(self)
-        site._hosts = hosts
-        return site
 
     def open(self, request: Request, sink: ResponseSink) -> Exchange:
         """Handle a request. Never raises, whatever the client sent."""
@@ -125,9 +118,7 @@ class Site:
             return _redirect(sink, request, fields, self._start)
         if request.method == "OPTIONS":
             return FixedResponse(sink, 200, fields, b"")
-        path = canonical(request.path)
-        if path != request.path:
-            request = replace(request, path=path)
+        path = request.path = canonical(request.path)
         there = moved(path)
         if there and (self._gateway or there != PREFIX):
             return _redirect(sink, request, fields, there)
@@ -151,7 +142,7 @@ class Site:
         if "origin" in request.headers and not own:
             # A browser presents its certificate to any page that asks, so it does not prove the user made this call.
             # This drops the certificate's groups too, which it may have even if its common name is empty.
-            request = replace(request, common_name="")
+            request.common_name = ""
         return JsonCall(self.context, route, request, sink, fields)
 
     def _cors(self, origin: str) -> Fields:
@@ -189,6 +180,14 @@ class Site:
     def _metrics(self, request: Request, sink: ResponseSink, fields: Fields) -> Exchange:
         del request
         return FixedResponse(sink, 200, (("content-type", CONTENT_TYPE), *fields), self._counted.text())
+
+
+class Sites(NamedTuple):
+    """For a client port with TLS, for one without, and for --listen-metrics-urls."""
+
+    secure: Site
+    plain: Site
+    probes: Site
 
 
 def command_line(words: Sequence[str]) -> Sequence[str]:

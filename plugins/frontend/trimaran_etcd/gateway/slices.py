@@ -20,7 +20,7 @@ SLICE_BYTES: Final = 32 * 1024
 SLICE_FIELDS: Final = 500
 
 Slices = Generator[None, None, None]
-Out = Callable[[str], object]
+Out = Callable[[bytes], object]
 #: (start, end) of consecutive fields with the same number.
 Run = tuple[int, int]
 
@@ -32,21 +32,21 @@ def write_slices(form: Form, data: bytes, out: Out) -> Slices:
         yield
         return
     plain, runs = yield from _sort(form, data)
-    separator = "{"
+    separator = b"{"
     text = form.encode(bytes(plain))
-    if text != "{}":
+    if text != b"{}":
         out(text[:-1])
-        separator = ","
+        separator = b","
     for number, spans in runs.items():
         name, inner, repeated = form.submessages[number]
-        out(f'{separator}"{name}":')
-        separator = ","
+        out(b'%s"%s":' % (separator, name.encode()))
+        separator = b","
         if repeated:
             yield from _write_list(form, number, data, spans, out)
         else:  # a message in several parts is equal to the parts joined
             joined = b"".join(data[_payload_at(data, at) : end] for at, end in spans)
             yield from write_slices(inner, joined, out)
-    out("{}" if separator == "{" else "}")
+    out(b"{}" if separator == b"{" else b"}")
 
 
 def _sort(form: Form, data: bytes) -> Generator[None, None, tuple[bytearray, dict[int, list[Run]]]]:
@@ -79,7 +79,7 @@ def _write_list(form: Form, number: int, data: bytes, spans: list[Run], out: Out
     name, inner, _ = form.submessages[number]
     #: Length of the text around the elements if only this field is written: {"name":[ and ]}
     before, after = len(name) + 5, -2
-    separator = "["
+    separator = b"["
     for at, end in spans:
         while at < end:
             batch_end, count = at, 0
@@ -94,9 +94,9 @@ def _write_list(form: Form, number: int, data: bytes, spans: list[Run], out: Out
             else:
                 out(form.encode(data[at:batch_end])[before:after])
                 yield
-            separator = ","
+            separator = b","
             at = batch_end
-    out("]")
+    out(b"]")
 
 
 def _skip(data: bytes, at: int) -> tuple[int, int]:

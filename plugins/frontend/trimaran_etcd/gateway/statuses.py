@@ -29,6 +29,7 @@ _STATUSES: Final[dict[int, int]] = {
     StatusCode.UNAVAILABLE: 503,
     StatusCode.UNAUTHENTICATED: 401,
 }
+_REASONS: Final = {499: "Client Closed Request", **{status.value: status.phrase for status in HTTPStatus}}
 
 
 def http_status(code: int) -> int:
@@ -37,7 +38,7 @@ def http_status(code: int) -> int:
 
 def reason(status: int) -> str:
     """The reason phrase of a status."""
-    return "Client Closed Request" if status == 499 else HTTPStatus(status).phrase
+    return _REASONS[status]
 
 
 def error_body(code: int, text: str) -> bytes:

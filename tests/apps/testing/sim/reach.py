@@ -33,7 +33,7 @@ class Group(NamedTuple):
         return module.path.startswith(self.paths) and not module.path.startswith(self.without)
 
 
-NOT_GRPC = ("gateway/", "metrics/", "http1.py", "h2web.py", "client_tls.py", "tracing.py")
+NOT_GRPC = ("gateway/", "metrics/", "http1", "h2web.py", "client_tls.py", "tracing.py")
 GROUPS = (
     Group("kernel", 85, ("trimaran/",)),
     Group("client: remote", 75, ("trimaran_client/remote/",)),

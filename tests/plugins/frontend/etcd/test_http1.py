@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import random
 
 import h11
 import pytest
@@ -15,7 +16,8 @@ from trimaran_etcd.deadlines import DeadlineWheel
 from trimaran_etcd.gateway.queue import SliceQueue
 from trimaran_etcd.gateway.site import Site
 from trimaran_etcd.h2.shared_limits import SharedUsage
-from trimaran_etcd.http1 import Http1Connection
+from trimaran_etcd.http1 import SMALL_CHUNKS_BURST, Http1Connection
+from trimaran_etcd.http1_reader import RequestReader
 
 
 def opened(member: EchoMember) -> Http1Connection:
@@ -88,6 +90,11 @@ def test_unhealthy_is_503_with_the_reason() -> None:
         (b"nonsense\r\n\r\n", 400, True),
         (b"GET /version HTTP/1.1\r\n\r\n", 400, True),
         (b"GET /" + b"x" * 40_000, 431, True),
+        (b"GET /version HTTP/1.1\r\nhost: x\r\nx: " + b"y" * 60_000 + b"\r\n\r\n", 431, True),
+        (b"GET /version HTTP/1.1\r\nhost: x\r\nhost: y\r\n\r\n", 400, True),
+        (b"POST /health HTTP/1.1\r\nhost: x\r\ncontent-length: 5\r\ntransfer-encoding: chunked\r\n\r\n", 400, True),
+        (b"POST /health HTTP/1.1\r\nhost: x\r\ntransfer-encoding: chunked\r\n\r\n1\nx\r\n0\r\n\r\n", 400, True),
+        (b"GET /version HTTP/1.1\nhost: x\n\n", 200, False),
         (b"GET /version HTTP/1.0\r\n\r\n", 200, True),
         (b"GET /version HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n", 200, True),
         (b"POST /health HTTP/1.1\r\nhost: x\r\ncontent-length: 3\r\n\r\nabc", 405, False),
@@ -104,6 +111,47 @@ def test_request_may_arrive_in_pieces() -> None:
     connection = opened(member)
     response = b"".join(receive(connection, bytes((octet,))) for octet in get("/version"))
     assert response.startswith(b"HTTP/1.1 200")
+
+
+def test_one_connection_may_send_any_number_of_small_requests_quickly() -> None:
+    request = b"POST /health HTTP/1.1\r\nhost: x\r\ncontent-length: 2\r\n\r\n{}"
+    connection = opened(EchoMember())
+    statuses = {receive(connection, request)[:12] for _ in range(2 * SMALL_CHUNKS_BURST)}
+    assert statuses == {b"HTTP/1.1 405"}
+
+
+def random_request(chance: random.Random, target: str, body: bytes) -> bytes:
+    offer = chance.choice(["", "connection: Upgrade\r\nupgrade: h2c\r\n"])
+    head = f"POST {target} HTTP/1.1\r\nhost: x\r\n{offer}".encode()
+    if chance.random() < 0.5:
+        return head + b"content-length: %d\r\n\r\n" % len(body) + body
+    size = chance.randint(1, 9)
+    parts = [body[at : at + size] for at in range(0, len(body), size)]
+    chunks = b"".join(b"%x\r\n%s\r\n" % (len(part), part) for part in parts)
+    return head + b"transfer-encoding: chunked\r\n\r\n" + chunks + chance.choice([b"0\r\n\r\n", b"0\r\nx: y\r\n\r\n"])
+
+
+@pytest.mark.parametrize("read_bytes_max", [1, 3, 50, 5_000])
+def test_requests_keep_their_bodies_however_they_are_framed_and_split(read_bytes_max: int) -> None:
+    chance = random.Random(read_bytes_max)
+    words = [b"\r\n", b"\r\n\r\n", b"\n", b"0", b"text"]
+    sent = [(f"/{number}", b"".join(chance.choices(words, k=chance.randrange(9)))) for number in range(200)]
+    data = b"".join(random_request(chance, *each) for each in sent)
+    reader, bodies, at = RequestReader(), {}, 0
+    while at < len(data):
+        reader.add(data[at : (at := at + chance.randint(1, read_bytes_max))])
+        while True:
+            if not reader.has_body:
+                if (head := reader.take_head()) is None:
+                    break
+                bodies[head.target] = b""
+            elif part := reader.take_body():
+                bodies[next(reversed(bodies))] += part
+            elif reader.has_body:
+                break
+    assert list(bodies.items()) == sent
+    assert not reader.has_body
+    assert not reader.waiting_bytes
 
 
 def test_same_port_serves_both_http_versions() -> None:

@@ -82,3 +82,14 @@ def test_view_calls_its_service_as_the_logged_in_user(tmp_path, open_page):
 def test_invalid_menu_item_is_reported_at_startup(tmp_path, item, reason):
     with pytest.raises(trimaran.PagesError, match=reason), node_with(tmp_path, pages=["console", with_menu(item)]):
         pass
+
+
+@pytest.mark.parametrize("field", [("x-note", "a\r\nset-cookie: b"), ("x note", "a"), ("x-note", "é")])
+def test_invalid_header_of_a_page_is_reported_at_startup(tmp_path, field):
+    pages = {"/mine/text": Page("text/plain", b"", [field])}
+    plugin = PagesPlugin("mine", "", lambda options: SimpleNamespace(pages=pages, methods=options.methods))
+    with (
+        pytest.raises(trimaran.PagesError, match="/mine/text has the invalid header"),
+        node_with(tmp_path, pages=[plugin]),
+    ):
+        pass

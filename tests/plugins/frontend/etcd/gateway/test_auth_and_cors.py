@@ -202,7 +202,6 @@ def test_http2_behaves_like_http1(member: Server) -> None:
 
 
 def test_a_long_token_is_accepted_when_it_arrives_in_pieces() -> None:
-    """h11 applies its limit only to incomplete headers, so a token in one piece would not show it."""
     member, seen = EchoMember(), []
 
     def note(call: Call, message: bytes) -> None:

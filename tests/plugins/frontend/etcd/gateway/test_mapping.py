@@ -201,13 +201,13 @@ def big_range(keys: int, value_bytes: int = 10) -> RangeResponse:
     ],
 )
 def test_sliced_output_equals_unsliced_output(message: Message) -> None:
-    pieces: list[str] = []
+    pieces: list[bytes] = []
     turns = 0
     longest = 0
     for _ in write_slices(form(type(message)), message.SerializeToString(), pieces.append):
         turns += 1
         longest = max(longest, len(pieces[-1]) if pieces else 0)
-    assert json.loads("".join(pieces)) == theirs(message)
+    assert json.loads(b"".join(pieces)) == theirs(message)
     if isinstance(message, RangeResponse) and len(message.kvs) == 10_000:
         assert turns >= message.ByteSize() // SLICE_BYTES
         assert longest <= 10 * SLICE_BYTES

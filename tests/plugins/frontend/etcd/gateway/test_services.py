@@ -213,13 +213,13 @@ def test_every_field_type_is_mapped_as_protobuf_does(copies):
     assert json_format.MessageToDict(message, preserving_proto_field_name=True) == value
     list(write_slices(form, message.SerializeToString(), pieces.append))
     assert (len(pieces) > 1) == (copies > 1)
-    assert json.loads("".join(pieces)) == value
+    assert json.loads(b"".join(pieces)) == value
 
 
 def test_unknown_fields_of_a_long_response_are_omitted():
     pieces, unknown = [], b"\xf8\x01\x01"
     list(write_slices(form_of(All), unknown + All(children=[All(fixed=1)] * 5000).SerializeToString(), pieces.append))
-    assert json.loads("".join(pieces)) == {"children": [{"fixed": 1}] * 5000}
+    assert json.loads(b"".join(pieces)) == {"children": [{"fixed": 1}] * 5000}
 
 
 @pytest.mark.parametrize(
