@@ -5,6 +5,7 @@ from __future__ import annotations
 import trimaran_cli.process_one  # noqa: F401 - before the slow imports
 
 # isort: split
+import gc
 import os
 from typing import Any
 
@@ -26,6 +27,14 @@ def _without_carriage_returns() -> None:
 
 class LazyGroup(click.Group):
     """Imports a command's module only when it is used: all of them take a second, and `serve` would keep them in memory."""
+
+    _is_program = False
+
+    def __call__(self, *args: Any, **kwargs: Any) -> Any:
+        """Run as a program. Imports make little garbage, but looking for it takes a sixth of their time."""
+        gc.disable()
+        self._is_program = True
+        return super().__call__(*args, **kwargs)
 
     def main(self, *args: Any, **kwargs: Any) -> Any:
         """On Windows, click would expand wildcards and variables in keys and values."""
@@ -61,7 +70,11 @@ class LazyGroup(click.Group):
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         command = _catalog(ctx).find(cmd_name)
-        return None if command is None else load_command(command)
+        loaded = None if command is None else load_command(command)
+        if self._is_program:
+            gc.freeze()  # nor do later collections, or the one at the exit, have to visit the modules
+            gc.enable()
+        return loaded
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         catalog = _catalog(ctx)

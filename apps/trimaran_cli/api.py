@@ -14,9 +14,10 @@ import click
 from trimaran.api.errors import ApiError
 from trimaran.failures import failures_of
 from trimaran_cli.ctl.exits import EXIT_BAD_ARGS, Failed
+from trimaran_cli.ctl.failures import failed
 from trimaran_cli.ctl.flags import BOOLEANS, VALUED, Settings, with_settings
 from trimaran_cli.ctl.grammar import CtlGroup
-from trimaran_cli.ctl.session import connected, failed, run
+from trimaran_cli.ctl.session import connected, run
 from trimaran_client.blocking import BlockingRemoteClient
 from trimaran_client.blocking.remote_client import open_in_thread
 

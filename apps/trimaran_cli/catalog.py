@@ -9,10 +9,9 @@ from typing import Final
 
 import click
 
-from trimaran.hooks.commands import COMMANDS, Command
-from trimaran.hooks.discovery import Loader, PluginError, installed
+from trimaran.hooks.commands import Command
 from trimaran.platforms import require_posix
-from trimaran_cli import builtin
+from trimaran_cli.command_list import GROUPS, LATER_NAMES, POSIX_ONLY
 
 #: `trimaran builtin:top` runs the built-in command even if a plugin has its name.
 _BUILTIN: Final = "builtin:"
@@ -24,8 +23,8 @@ class Catalog:
     def __init__(self, *, quiet: bool) -> None:
         self._quiet = quiet
         self._warnings: list[str] = []
-        self._builtin = {command.name: command for command in builtin.trimaran_commands().commands}
-        self._original = {name: each for name, each in self._builtin.items() if name not in builtin.LATER_NAMES}
+        self._builtin = {command.name: command for group in GROUPS.values() for command in group}
+        self._original = {name: each for name, each in self._builtin.items() if name not in LATER_NAMES}
 
     def find(self, name: str) -> Command | None:
         """A name can be shortened if it is unambiguous: `compact` is `compaction`.
@@ -55,14 +54,14 @@ class Catalog:
 
     def groups(self) -> dict[str, list[Command]]:
         """All commands, by their heading in the help."""
-        groups = {
-            heading: [each for each in group if self.all[each.name] is each]
-            for heading, group in builtin.GROUPS.items()
-        }
+        groups = {heading: [each for each in group if self.all[each.name] is each] for heading, group in GROUPS.items()}
         return groups | ({"Commands from plugins": list(self._added.values())} if self._added else {})
 
     @cached_property
     def _added(self) -> dict[str, Command]:
+        from trimaran.hooks.discovery import COMMANDS, installed  # only now, because it imports pluggy
+        from trimaran_cli import builtin
+
         added: dict[str, Command] = {}
         for plugin in (point.name for point in installed(COMMANDS) if point.value != builtin.__name__):
             try:
@@ -89,7 +88,7 @@ class Catalog:
 
 def load_command(command: Command) -> click.Command:
     module, _, attribute = command.target.partition(":")
-    if command.name in builtin.POSIX_ONLY and module.startswith("trimaran_cli."):
+    if command.name in POSIX_ONLY and module.startswith("trimaran_cli."):
         require_posix(f"`trimaran {command.name}`")
     try:
         loaded = getattr(import_module(module), attribute, None)
@@ -108,6 +107,8 @@ def _starting_with(prefix: str, commands: dict[str, Command]) -> list[Command]:
 
 def declared_commands(plugin: str) -> Sequence[Command]:
     """Raises PluginError, or any exception from importing the plugin."""
+    from trimaran.hooks.discovery import COMMANDS, Loader, PluginError
+
     commands: Sequence[Command] = Loader().load(COMMANDS, plugin).commands
     if not all(isinstance(each, Command) and all(isinstance(field, str) for field in each) for each in commands):
         raise PluginError('`commands` must be a list of Command(name, summary, "module:name"), with three strings each')

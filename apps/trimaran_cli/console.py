@@ -21,9 +21,10 @@ from google.protobuf.message import Message
 from trimaran.api import messages as pb
 from trimaran.api.errors import ApiError, StatusCode, StatusError
 from trimaran.api.services import RPCS
+from trimaran_cli.ctl.calls import members_of
 from trimaran_cli.ctl.exits import Failed, bad_args
 from trimaran_cli.ctl.flags import Settings, command
-from trimaran_cli.ctl.session import members_of, run, until_signal
+from trimaran_cli.ctl.session import run, until_signal
 from trimaran_client.remote.backend import RemoteBackend
 from trimaran_client.remote.connecting import RemoteClient
 from trimaran_client.remote.endpoint import DIRECTORY_SOCKET

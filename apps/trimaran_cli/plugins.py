@@ -11,7 +11,7 @@ from typing import Any
 
 import click
 
-from trimaran.hooks.commands import COMMANDS
+from trimaran.hooks.discovery import COMMANDS
 from trimaran.hooks.loader import KINDS, PluginKind, Plugins, installed
 from trimaran.hooks.option_fields import OptionField, option_fields
 from trimaran_cli.catalog import declared_commands

@@ -7,12 +7,13 @@ from typing import Any, NamedTuple
 
 from trimaran.api import messages as pb
 from trimaran.api.errors import ApiError, StatusCode
+from trimaran_cli.ctl.calls import members_of
 from trimaran_cli.ctl.exits import Failed, bad_args
 from trimaran_cli.ctl.flags import Settings, command
 from trimaran_cli.ctl.member_keys import reason_of, report_of, rewrite_state
 from trimaran_cli.ctl.printer import Table, emit, show_json, show_table, unsupported
 from trimaran_cli.ctl.progress import working
-from trimaran_cli.ctl.session import members_of, run
+from trimaran_cli.ctl.session import run
 from trimaran_client.remote.connecting import RemoteClient
 from trimaran_support.key_report import KeyReport
 

@@ -20,6 +20,7 @@ aliases.py             lets a pydantic model read what it writes
 round_trip.py          compares a value with what a codec reads back
 codec.py               text, JSON, models and dataclasses as values
 
+without_loop.py        runs a coroutine on the calling thread
 system.py              clocks, randomness and sockets
 file_locks.py          locks that show which processes are alive
 forking.py             which process owns an object

@@ -84,7 +84,7 @@ from trimaran_client.leasing import LeaseLost as LeaseLost
 from trimaran_client.remote.failures import ConnectionLost as ConnectionLost
 from trimaran_client.remote.failures import MixedClusters as MixedClusters
 from trimaran_client.remote.failures import NotSent as NotSent
-from trimaran_client.undo.times import HistoryCompacted as HistoryCompacted
-from trimaran_client.undo.times import TimesUnavailable as TimesUnavailable
+from trimaran_client.undo.errors import HistoryCompacted as HistoryCompacted
+from trimaran_client.undo.errors import TimesUnavailable as TimesUnavailable
 from trimaran_client.values import StoreReplaced as StoreReplaced
 from trimaran_client.values import WatchCompacted as WatchCompacted

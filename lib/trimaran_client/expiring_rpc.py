@@ -16,6 +16,7 @@ from trimaran_client import wire
 from trimaran_client.backend import Backend
 from trimaran_client.requests import Put
 from trimaran_client.values import PutResult
+from trimaran_client.without_loop import NeedsLoop
 
 #: The result of the put, and whether the key was written.
 ExpiringResult: TypeAlias = tuple[PutResult, bool]
@@ -26,10 +27,6 @@ class ExpiringPut(NamedTuple):
     put: Put
     ttl_s: int
     if_missing: bool = False
-
-
-class NeedsLoop(Exception):
-    """Nothing was written. The call takes several requests, so it must be repeated in the client's thread."""
 
 
 def put_expiring(backend: Backend, request: ExpiringPut) -> Coroutine[Any, Any, ExpiringResult]:

@@ -9,7 +9,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
-from trimaran.hooks.commands import COMMANDS
+from trimaran.hooks.discovery import COMMANDS
 from trimaran.hooks.loader import KINDS
 from trimaran.hooks.option_fields import reference_in
 from trimaran.runtime.base.config import ConfigError

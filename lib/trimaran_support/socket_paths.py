@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager
-from tempfile import TemporaryDirectory
 from typing import Final
 
 #: `sun_path` has 104 bytes on macOS and 108 on Linux, including the terminating zero.
@@ -26,6 +25,8 @@ def socket_address(path: str) -> Iterator[str]:
         finally:
             os.close(descriptor)
     else:
+        from tempfile import TemporaryDirectory  # only now, so that commands start faster
+
         with TemporaryDirectory() as folder:
             os.symlink(os.path.abspath(directory), f"{folder}/d")
             yield f"{folder}/d/{name}"

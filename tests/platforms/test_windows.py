@@ -15,6 +15,7 @@ from click.testing import CliRunner
 import trimaran
 from tests.servers import etcd, free_port, running
 from trimaran_cli import builtin, main
+from trimaran_cli.command_list import POSIX_ONLY
 from trimaran_support.readiness import wait_ready
 from trimaran_support.times import format_time
 from trimaran_testing.cluster import open_cluster
@@ -70,7 +71,7 @@ def test_local_store_is_refused_and_leaves_nothing(use, tmp_path, monkeypatch):
 @pytest.mark.parametrize(
     "words",
     [
-        *sorted(builtin.POSIX_ONLY),
+        *sorted(POSIX_ONLY),
         "check .",
         "defrag --data-dir .",
         "get k --endpoints .",
@@ -86,9 +87,7 @@ def test_local_command_is_refused(words, tmp_path, monkeypatch):
     assert (result.exit_code, REFUSAL in result.stderr) == (1, True), result.output
 
 
-@pytest.mark.parametrize(
-    "name", sorted({each.name for each in builtin.trimaran_commands().commands} - builtin.POSIX_ONLY)
-)
+@pytest.mark.parametrize("name", sorted({each.name for each in builtin.trimaran_commands().commands} - POSIX_ONLY))
 def test_other_command_loads(name):
     assert CliRunner().invoke(main, [name, "--help"], catch_exceptions=False).exit_code == 0
 

@@ -18,10 +18,10 @@ from httptools import HttpParserError, HttpParserUpgrade, HttpResponseParser
 
 from trimaran_client.remote.dialling import dial
 from trimaran_client.remote.endpoint import ServerEndpoint, parse_endpoint
-from trimaran_client.remote.failures import DialFailed, describe_error
 from trimaran_diagnostics.checkup.facts import Certificate, Clock
 from trimaran_diagnostics.checkup.readings import Metrics
 from trimaran_support.addresses import Address, look_up
+from trimaran_support.dial_errors import DialFailed, describe_error
 from trimaran_support.locations import expand_home
 
 #: With `--metrics extensive`, etcd sends about 1 MB.

@@ -23,8 +23,8 @@ from trimaran.api.errors import ApiError, StatusCode
 from trimaran.api.gotext import escaped
 from trimaran_cli.checkup import probes
 from trimaran_cli.checkup.visits import Visit, Visitor, reason_of
+from trimaran_cli.ctl.calls import call
 from trimaran_cli.ctl.exits import EXIT_BAD_CONNECTION, Failed
-from trimaran_cli.ctl.session import call
 from trimaran_client.remote.endpoint import is_directory
 from trimaran_diagnostics.checkup import readings
 from trimaran_diagnostics.checkup.facts import (

@@ -20,9 +20,11 @@ from trimaran.api import errors
 from trimaran.api import messages as pb
 from trimaran.api.errors import ApiError
 from trimaran_cli.checkup import probes
+from trimaran_cli.ctl.calls import call
 from trimaran_cli.ctl.denials import profile_step
+from trimaran_cli.ctl.failures import text_of
 from trimaran_cli.ctl.flags import Settings
-from trimaran_cli.ctl.session import call, connected, for_long_calls, text_of
+from trimaran_cli.ctl.session import connected, for_long_calls
 from trimaran_client.remote.backend import RemoteBackend
 from trimaran_client.remote.certificates import client_context
 from trimaran_client.remote.connecting import RemoteClient, connect

@@ -7,11 +7,12 @@ from collections.abc import Iterable
 import click
 
 from trimaran.api import messages as pb
+from trimaran_cli.ctl.calls import call
 from trimaran_cli.ctl.exits import bad_args
 from trimaran_cli.ctl.flags import Settings, command
 from trimaran_cli.ctl.grammar import CtlGroup
 from trimaran_cli.ctl.printer import Table, show
-from trimaran_cli.ctl.session import call, run
+from trimaran_cli.ctl.session import run
 from trimaran_client.remote.connecting import RemoteClient
 
 

@@ -19,12 +19,13 @@ import trio
 
 from trimaran.api.errors import ApiError
 from trimaran_cli.ctl.exits import EXIT_BAD_ARGS, EXIT_BAD_FEATURE, EXIT_ERROR, EXIT_INVALID_INPUT, Failed
+from trimaran_cli.ctl.failures import text_of
 from trimaran_cli.ctl.flags import Settings, command, credentials
 from trimaran_cli.ctl.gotext import quote
 from trimaran_cli.ctl.grammar import flag
 from trimaran_cli.ctl.progress import counting
 from trimaran_cli.ctl.ranges import key_bytes
-from trimaran_cli.ctl.session import connected, run_trio, text_of
+from trimaran_cli.ctl.session import connected, run_trio
 from trimaran_cli.values import Duration
 from trimaran_client.client import Client
 from trimaran_client.remote.connecting import RemoteClient, connect

@@ -5,10 +5,10 @@ from __future__ import annotations
 import click
 
 from trimaran.api import messages as pb
+from trimaran_cli.ctl.calls import ask
 from trimaran_cli.ctl.exits import Failed, bad_args
 from trimaran_cli.ctl.flags import Settings, command
 from trimaran_cli.ctl.grammar import flag
-from trimaran_cli.ctl.session import ask
 from trimaran_cli.ctl.values import parse_int64
 
 

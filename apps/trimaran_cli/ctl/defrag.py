@@ -13,14 +13,16 @@ import trio
 from trimaran.api import messages as pb
 from trimaran.api.errors import ApiError
 from trimaran.platforms import require_posix
+from trimaran_cli.ctl.calls import call
 from trimaran_cli.ctl.denials import show_profile_step
 from trimaran_cli.ctl.endpoint import client_urls, cluster_flag, cluster_members
 from trimaran_cli.ctl.exits import EXIT_ERROR, Failed
+from trimaran_cli.ctl.failures import text_of
 from trimaran_cli.ctl.flags import Settings, command
 from trimaran_cli.ctl.gotext import duration
 from trimaran_cli.ctl.member_keys import rewrite_state
 from trimaran_cli.ctl.progress import working
-from trimaran_cli.ctl.session import call, for_long_calls, run, text_of
+from trimaran_cli.ctl.session import for_long_calls, run
 from trimaran_cli.storage_flags import data_flags, member_name_flag, stopped_member
 from trimaran_cli.values import UserPath
 from trimaran_client.remote.connecting import RemoteClient

@@ -9,6 +9,7 @@ from typing import Any
 import click
 
 from trimaran.api import messages as pb
+from trimaran_cli.ctl.calls import ask
 from trimaran_cli.ctl.exits import bad_args
 from trimaran_cli.ctl.flags import Settings, command
 from trimaran_cli.ctl.gotext import quote
@@ -16,7 +17,6 @@ from trimaran_cli.ctl.grammar import flag
 from trimaran_cli.ctl.printer import show
 from trimaran_cli.ctl.printer_keys import delete_lines
 from trimaran_cli.ctl.ranges import key_range
-from trimaran_cli.ctl.session import ask
 
 _WARNING_DELAY_S = 2
 

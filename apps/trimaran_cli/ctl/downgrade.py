@@ -5,11 +5,11 @@ from __future__ import annotations
 import click
 
 from trimaran.api import messages as pb
+from trimaran_cli.ctl.calls import ask
 from trimaran_cli.ctl.exits import bad_args
 from trimaran_cli.ctl.flags import Settings, command
 from trimaran_cli.ctl.grammar import CtlGroup
 from trimaran_cli.ctl.printer import show
-from trimaran_cli.ctl.session import ask
 
 
 @click.group(cls=CtlGroup)

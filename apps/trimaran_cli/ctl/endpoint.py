@@ -7,26 +7,25 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Iterable, Iterator
-from dataclasses import dataclass
-from typing import Any, Generic, TypeVar
+from functools import partial
+from typing import Any, Generic, NamedTuple, TypeVar
 
 import click
-import trio
 from google.protobuf.message import Message
 
 from trimaran.api import messages as pb
 from trimaran.api.errors import ApiError, PermissionDenied, UserEmpty
+from trimaran.clock import monotonic
+from trimaran_cli.ctl.calls import Caller, at_once, call, members_of, run_short
 from trimaran_cli.ctl.denials import profile_step, show_profile_step
 from trimaran_cli.ctl.exits import EXIT_ERROR, Failed
+from trimaran_cli.ctl.failures import text_of
 from trimaran_cli.ctl.flags import Settings, command
 from trimaran_cli.ctl.gotext import boolean, duration, quote, size
 from trimaran_cli.ctl.grammar import CtlGroup, flag
 from trimaran_cli.ctl.printer import Table, emit, show_json, show_table, unsupported
 from trimaran_cli.ctl.printer_fields import fields_of
-from trimaran_cli.ctl.session import call, members_of, run, text_of
 from trimaran_cli.ctl.values import Int64
-from trimaran_client.remote.connecting import RemoteClient
-from trimaran_diagnostics.checkup.readings import refusal_in
 
 M = TypeVar("M", bound=Message)
 
@@ -53,12 +52,12 @@ def endpoint() -> None:
     """Show the status, health or hash of endpoints."""
 
 
-async def endpoints_of(client: RemoteClient, settings: Settings, cluster: bool) -> list[str]:
+async def endpoints_of(client: Caller, settings: Settings, cluster: bool) -> list[str]:
     """The endpoints of `--endpoints`, or the client URLs of all members."""
     return client_urls(await cluster_members(client)) if cluster else list(settings.endpoints)
 
 
-async def cluster_members(client: RemoteClient) -> list[pb.Member]:
+async def cluster_members(client: Caller) -> list[pb.Member]:
     """The members for `--cluster`. Raises Failed, with etcdctl's message."""
     try:
         return await members_of(client)
@@ -74,8 +73,7 @@ def client_urls(members: list[pb.Member]) -> list[str]:
 # -- health
 
 
-@dataclass(frozen=True, slots=True)
-class Health:
+class Health(NamedTuple):
     endpoint: str
     healthy: bool
     took: str
@@ -98,20 +96,20 @@ class Health:
 def health(settings: Settings, words: tuple[str, ...], cluster: bool) -> None:  # noqa: ARG001 - ignored by etcdctl
     """Check whether each endpoint can serve a read, and whether it has alarms or refuses writes."""
 
-    async def work(client: RemoteClient) -> list[Health]:
+    async def work(client: Caller) -> list[Health]:
         return await _all(client, await endpoints_of(client, settings, cluster), settings, _health)
 
-    found = run(settings, work)
+    found = run_short(settings, work)
     _show_health(settings.write_out, found)
     if any(each.error for each in found):
         raise Failed("unhealthy cluster")
 
 
 async def _all(
-    client: RemoteClient,
+    client: Caller,
     endpoints: Iterable[str],
     settings: Settings,
-    look: Callable[[RemoteClient, str, str], Any],
+    look: Callable[[Caller, str, str], Any],
 ) -> list[Any]:
     """Call `look` for all endpoints concurrently; the results are in the order of the endpoints."""
     found: dict[str, Any] = {}
@@ -120,14 +118,12 @@ async def _all(
         found[endpoint] = await look(client, endpoint, settings.url(endpoint))
 
     names = list(dict.fromkeys(endpoints))
-    async with trio.open_nursery() as nursery:
-        for name in names:
-            nursery.start_soon(one, name)
+    await at_once(client, [(settings.url(name), partial(one, name)) for name in names])
     return [found[name] for name in names]
 
 
-async def _health(client: RemoteClient, endpoint: str, url: str) -> Health:
-    began = trio.current_time()
+async def _health(client: Caller, endpoint: str, url: str) -> Health:
+    began = monotonic()
     error = ""
     try:
         await call(client, "KV/Range", pb.RangeRequest(key=b"health"), pb.RangeResponse, endpoint=url)
@@ -136,13 +132,13 @@ async def _health(client: RemoteClient, endpoint: str, url: str) -> Health:
     except ApiError as failure:
         error = text_of(failure)
         show_profile_step(failure)
-    took = duration(trio.current_time() - began)
+    took = duration(monotonic() - began)
     if not error:
         error = await _alarms(client, url) or await _refusal(client, url)
     return Health(endpoint, not error, took, error)
 
 
-async def _alarms(client: RemoteClient, url: str) -> str:
+async def _alarms(client: Caller, url: str) -> str:
     request = pb.AlarmRequest(action=pb.AlarmRequest.GET)
     try:
         response = await call(client, "Maintenance/Alarm", request, pb.AlarmResponse, endpoint=url)
@@ -152,7 +148,7 @@ async def _alarms(client: RemoteClient, url: str) -> str:
     return f"Active Alarm(s): {' '.join(names)} " if names else ""
 
 
-async def _refusal(client: RemoteClient, url: str) -> str:
+async def _refusal(client: Caller, url: str) -> str:
     """Why the member refuses writes. A standby that only makes them wait is healthy, or it would never be sent one."""
     try:
         status = await call(client, "Maintenance/Status", pb.StatusRequest(), pb.StatusResponse, endpoint=url)
@@ -160,6 +156,10 @@ async def _refusal(client: RemoteClient, url: str) -> str:
         return ""  # some releases of etcd show it only to root
     except ApiError:
         return "Unable to fetch the status"
+    if not status.errors:
+        return ""
+    from trimaran_diagnostics.checkup.readings import refusal_in  # only now, so that the command starts faster
+
     return (reason := refusal_in(status)) and f"writes are refused: {reason}"
 
 
@@ -184,8 +184,7 @@ def _show_health(form: str, found: list[Health]) -> None:
 # -- status and hash
 
 
-@dataclass(frozen=True, slots=True)
-class EndpointResult(Generic[M]):
+class EndpointResult(NamedTuple, Generic[M]):
     endpoint: str
     response: M | None
     error: str
@@ -197,7 +196,7 @@ class EndpointResult(Generic[M]):
 def status(settings: Settings, words: tuple[str, ...], cluster: bool) -> None:  # noqa: ARG001 - ignored by etcdctl
     """Show the status of each endpoint's member: ID, version, size, leader and Raft state."""
 
-    async def look(client: RemoteClient, endpoint: str, url: str) -> EndpointResult[pb.StatusResponse]:
+    async def look(client: Caller, endpoint: str, url: str) -> EndpointResult[pb.StatusResponse]:
         return await _call_endpoint(client, endpoint, url, "Status", pb.StatusRequest(), pb.StatusResponse)
 
     _show_results(settings, cluster, look, "Status", "status", _status_row, _STATUS_HEADINGS, _status_fields)
@@ -209,7 +208,7 @@ def status(settings: Settings, words: tuple[str, ...], cluster: bool) -> None:  
 def hashkv(settings: Settings, words: tuple[str, ...], cluster: bool, rev: int) -> None:  # noqa: ARG001
     """Show the hash of each member's keys and their history."""
 
-    async def look(client: RemoteClient, endpoint: str, url: str) -> EndpointResult[pb.HashKVResponse]:
+    async def look(client: Caller, endpoint: str, url: str) -> EndpointResult[pb.HashKVResponse]:
         return await _call_endpoint(client, endpoint, url, "HashKV", pb.HashKVRequest(revision=rev), pb.HashKVResponse)
 
     headings = ("endpoint", "hash", "hash_revision")
@@ -219,7 +218,7 @@ def hashkv(settings: Settings, words: tuple[str, ...], cluster: bool, rev: int) 
 
 
 async def _call_endpoint(
-    client: RemoteClient, endpoint: str, url: str, method: str, request: Message, response: type[M]
+    client: Caller, endpoint: str, url: str, method: str, request: Message, response: type[M]
 ) -> EndpointResult[M]:
     try:
         return EndpointResult(
@@ -232,7 +231,7 @@ async def _call_endpoint(
 def _show_results(
     settings: Settings,
     cluster: bool,
-    look: Callable[[RemoteClient, str, str], Any],
+    look: Callable[[Caller, str, str], Any],
     title: str,
     noun: str,
     row: Callable[[str, Any], tuple[str, ...]],
@@ -241,10 +240,10 @@ def _show_results(
 ) -> str:
     """Print the responses; returns the last error. Raises SystemExit where etcdctl exits without another message."""
 
-    async def work(client: RemoteClient) -> list[EndpointResult[Any]]:
+    async def work(client: Caller) -> list[EndpointResult[Any]]:
         return await _all(client, await endpoints_of(client, settings, cluster), settings, look)
 
-    found = run(settings, work)
+    found = run_short(settings, work)
     for each in found:
         if each.response is None:
             click.echo(f"Failed to get the {noun} of endpoint {each.endpoint} ({each.error})", err=True)

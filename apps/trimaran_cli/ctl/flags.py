@@ -52,6 +52,12 @@ class Settings:
     def at(self, *endpoints: str) -> Settings:
         return replace(self, endpoints=endpoints)
 
+    def with_password(self) -> Settings:
+        """Prompts for the password if one is needed, so that the result never does."""
+        if self.password or not self.user:
+            return self
+        return replace(self, user=":".join(credentials(self.user, "", "Password")))
+
     def url(self, endpoint: str) -> str:
         """The endpoint with a scheme. Without one it is https if there is any TLS setting, as in etcdctl."""
         if "://" in endpoint or endpoint.startswith(("unix:", "unixs:")) or is_directory(endpoint):

@@ -8,17 +8,16 @@ import click
 
 from trimaran.api import messages as pb
 from trimaran.api.errors import ApiError, Compacted
+from trimaran_cli.ctl.calls import Caller, call, run_short, whole_client
 from trimaran_cli.ctl.exits import EXIT_BAD_FEATURE, Failed, bad_args
+from trimaran_cli.ctl.failures import next_step
 from trimaran_cli.ctl.flags import Settings, command
 from trimaran_cli.ctl.grammar import flag
 from trimaran_cli.ctl.printer import show
 from trimaran_cli.ctl.printer_keys import kv_lines, kv_table
 from trimaran_cli.ctl.ranges import key_range
-from trimaran_cli.ctl.session import call, next_step, run
 from trimaran_cli.ctl.values import Int64
 from trimaran_cli.values import TIME_HELP, TimeType
-from trimaran_client.client import Client
-from trimaran_client.undo.times import compaction_error
 
 _ORDERS = {
     "": pb.RangeRequest.NONE,
@@ -62,7 +61,7 @@ def get(settings: Settings, words: tuple[str, ...], **flags: Any) -> None:
     if at is not None and flags["rev"]:
         bad_args("`--at` and `--rev` cannot be set at the same time, choose one")
     request = range_request(words, flags)
-    response = run(settings, lambda client: _read(client, request, at))
+    response = run_short(settings, lambda client: _read(client, request, at))
     if flags["count_only"] and settings.write_out != "fields":
         bad_args("--count-only is only for `--write-out=fields`")
     value_only = flags["print_value_only"]
@@ -76,14 +75,16 @@ def get(settings: Settings, words: tuple[str, ...], **flags: Any) -> None:
     )
 
 
-async def _read(client: Client, request: pb.RangeRequest, at: str | None) -> pb.RangeResponse:
+async def _read(client: Caller, request: pb.RangeRequest, at: str | None) -> pb.RangeResponse:
     if at is not None:
-        request.revision = await client.revision_at(at)
+        request.revision = await whole_client(client).revision_at(at)
     try:
         return await call(client, "KV/Range", request, pb.RangeResponse)
     except Compacted as error:  # etcdctl's message comes first
+        from trimaran_client.undo.times import compaction_error
+
         try:
-            details = await compaction_error(client.backend, request.key)
+            details = await compaction_error(whole_client(client).backend, request.key)
         except ApiError:  # a serializable read also works on a learner, and without a leader
             raise error from None
         raise Failed(error.text, next_step=f"{details.text}; {next_step(details)}") from error

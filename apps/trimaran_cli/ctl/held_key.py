@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from trimaran.api import messages as pb
+from trimaran_cli.ctl.calls import call
 from trimaran_cli.ctl.exits import Failed
 from trimaran_cli.ctl.flags import Settings
 from trimaran_cli.ctl.printer import show
 from trimaran_cli.ctl.printer_keys import kv_lines, kv_table
-from trimaran_cli.ctl.session import call
 from trimaran_client.remote.connecting import RemoteClient
 
 

@@ -10,6 +10,7 @@ from typing import Final
 
 from trimaran.api.errors import ApiError
 from trimaran_cli.ctl.exits import EXIT_ERROR, EXIT_INTERRUPTED, Failed, bad_args
+from trimaran_cli.ctl.failures import next_step, text_of
 from trimaran_cli.ctl.flags import Settings, command
 from trimaran_cli.ctl.grammar import flag
 from trimaran_cli.ctl.import_plan import ImportPlan
@@ -18,7 +19,7 @@ from trimaran_cli.ctl.preview import confirm, lease_line, show_steps, skipped_li
 from trimaran_cli.ctl.printer import emit, unsupported
 from trimaran_cli.ctl.printer_keys import counted
 from trimaran_cli.ctl.progress import counting
-from trimaran_cli.ctl.session import for_stored_values, next_step, run, text_of, until_signal
+from trimaran_cli.ctl.session import for_stored_values, run, until_signal
 from trimaran_client.client import Client
 from trimaran_client.undo.steps import RevertAction
 from trimaran_client.undo.writer import ImportWriter, RevertResult

@@ -7,21 +7,18 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 import click
-import trio
 
 from trimaran.api import errors
 from trimaran.api import messages as pb
 from trimaran.api.errors import ApiError
+from trimaran_cli.ctl.calls import Caller, ask, call, run_short, whole_client
 from trimaran_cli.ctl.exits import EXIT_BAD_CONNECTION, bad_args
+from trimaran_cli.ctl.failures import failed
 from trimaran_cli.ctl.flags import Settings, command
 from trimaran_cli.ctl.grammar import CtlGroup, flag
 from trimaran_cli.ctl.printer import Table, emit, show
 from trimaran_cli.ctl.printer_json import flat
-from trimaran_cli.ctl.session import ask, call, failed, run
 from trimaran_cli.ctl.values import parse_int64, parse_lease
-from trimaran_client.remote.connecting import RemoteClient
-
-_RENEW = "/etcdserverpb.Lease/LeaseKeepAlive"
 
 
 @click.group(cls=CtlGroup)
@@ -39,11 +36,11 @@ def grant(settings: Settings, words: tuple[str, ...]) -> None:
     except ValueError as error:
         bad_args(f"bad TTL ({error})")
 
-    async def work(client: RemoteClient) -> pb.LeaseGrantResponse:
+    async def work(client: Caller) -> pb.LeaseGrantResponse:
         with _error_context("failed to grant lease ({})"):
             return await call(client, "Lease/LeaseGrant", pb.LeaseGrantRequest(TTL=ttl_s), pb.LeaseGrantResponse)
 
-    response = run(settings, work)
+    response = run_short(settings, work)
     show(
         settings,
         response,
@@ -67,11 +64,11 @@ def revoke(settings: Settings, words: tuple[str, ...]) -> None:
         bad_args("lease revoke command needs 1 argument")
     lease_id = parse_lease(words[0])
 
-    async def work(client: RemoteClient) -> pb.LeaseRevokeResponse:
+    async def work(client: Caller) -> pb.LeaseRevokeResponse:
         with _error_context("failed to revoke lease ({})"):
             return await call(client, "Lease/LeaseRevoke", pb.LeaseRevokeRequest(ID=lease_id), pb.LeaseRevokeResponse)
 
-    response = run(settings, work)
+    response = run_short(settings, work)
     show(settings, response, lambda: [f"lease {lease_id:016x} revoked"])
 
 
@@ -120,30 +117,26 @@ def keep_alive(settings: Settings, words: tuple[str, ...], once: bool) -> None:
         bad_args("lease keep-alive command needs lease ID as argument")
     lease_id = parse_lease(words[0])
 
-    async def work(client: RemoteClient) -> None:
-        response = await _renewed(client, lease_id)
-        if response.TTL <= 0 and once:
+    async def renew(client: Caller) -> pb.LeaseKeepAliveResponse:
+        request = pb.LeaseKeepAliveRequest(ID=lease_id)
+        return await call(client, "Lease/LeaseKeepAlive", request, pb.LeaseKeepAliveResponse)
+
+    async def renew_once(client: Caller) -> None:
+        if (response := await renew(client)).TTL <= 0:
             raise errors.LeaseNotFound
-        while response.TTL > 0:
+        _show_renewed(settings, response)
+
+    async def keep(client: Caller) -> None:
+        import trio
+
+        client = whole_client(client)
+        while (response := await renew(client)).TTL > 0:
             _show_renewed(settings, response)
-            if once:
-                return
             await trio.sleep(response.TTL / 3)
-            response = await _renewed(client, lease_id)
         if settings.write_out == "simple":
             emit([f"lease {lease_id:016x} expired or revoked."])
 
-    run(settings, work, EXIT_BAD_CONNECTION)
-
-
-async def _renewed(client: RemoteClient, lease_id: int) -> pb.LeaseKeepAliveResponse:
-    """Returns the whole message, because `Client.lease_renew` returns only the TTL."""
-    request = pb.LeaseKeepAliveRequest(ID=lease_id).SerializeToString()
-    stream = await client.backend.stream(_RENEW, request)
-    try:
-        return pb.LeaseKeepAliveResponse.FromString(await stream.receive())
-    finally:
-        await stream.close()
+    run_short(settings, renew_once if once else keep, EXIT_BAD_CONNECTION)
 
 
 def _show_renewed(settings: Settings, response: pb.LeaseKeepAliveResponse) -> None:

@@ -8,10 +8,10 @@ from pathlib import Path
 from typing import Any, TypeAlias
 
 import click
-import trio
 
 from trimaran.api import messages as pb
 from trimaran.api.errors import ApiError
+from trimaran_cli.ctl.calls import Caller, ask, call, run_short, whole_client
 from trimaran_cli.ctl.exits import bad_args
 from trimaran_cli.ctl.flags import Settings, command
 from trimaran_cli.ctl.get import is_serializable
@@ -20,9 +20,6 @@ from trimaran_cli.ctl.grammar import CtlGroup, flag
 from trimaran_cli.ctl.member_names import find_member
 from trimaran_cli.ctl.printer import Table, show
 from trimaran_cli.ctl.printer_json import in_hex
-from trimaran_cli.ctl.session import ask, call, run
-from trimaran_client.client import Client
-from trimaran_host.shared.profile import is_profile
 from trimaran_support.locations import expand_home
 
 _HEADINGS = ("ID", "Status", "Name", "Peer Addrs", "Client Addrs", "Is Learner")
@@ -55,17 +52,19 @@ def add(settings: Settings, words: tuple[str, ...], peer_urls: str, learner: boo
         bad_args("member peer urls not provided")
     request = pb.MemberAddRequest(peerURLs=peer_urls.split(","), isLearner=learner)
 
-    async def work(client: Client) -> pb.MemberAddResponse:
+    async def work(client: Caller) -> pb.MemberAddResponse:
         if not learner:
-            await _warn_of_quorum(client)
+            await _warn_of_quorum(whole_client(client))
         return await call(client, "Cluster/MemberAdd", request, pb.MemberAddResponse)
 
-    response = run(settings, work)
+    response = run_short(settings, work)
     show(settings, response, lambda: _added(response, words[0], peer_urls), json=_json(settings, response))
 
 
-async def _warn_of_quorum(client: Client) -> None:
+async def _warn_of_quorum(client: Caller) -> None:
     """Warn if adding a voter would break quorum. Listing the members needs no quorum, and errors are ignored."""
+    import trio
+
     with trio.move_on_after(_LIST_S), suppress(ApiError):
         listed = await call(client, "Cluster/MemberList", pb.MemberListRequest(), pb.MemberListResponse)
         voters = [each for each in listed.members if not each.isLearner]
@@ -100,6 +99,8 @@ def _json(settings: Settings, response: pb.MemberListResponse | pb.MemberAddResp
 @command("remove", words="MEMBER")
 def remove(settings: Settings, words: tuple[str, ...]) -> None:
     """Remove a member, given its name or ID."""
+    from trimaran_host.shared.profile import is_profile
+
     _change(settings, _only(words), "Remove", pb.MemberRemoveRequest(), pb.MemberRemoveResponse, "removed from")
     certificate = Path(expand_home(settings.cert))
     if certificate.name == "root.crt" and is_profile(certificate.parent):
@@ -132,11 +133,11 @@ def _only(words: tuple[str, ...]) -> str:
 def _change(settings: Settings, word: str, verb: str, request: _Request, kind: type[_Changed], done: str) -> None:
     """Send `request` with the ID of the member that `word` names, and print the response."""
 
-    async def work(client: Client) -> _Changed:
+    async def work(client: Caller) -> _Changed:
         request.ID = await find_member(client, word)
         return await call(client, f"Cluster/Member{verb}", request, kind)
 
-    response = run(settings, work)
+    response = run_short(settings, work)
     line = f"Member {request.ID:16x} {done} cluster {response.header.cluster_id:16x}"
     show(settings, response, lambda: [line], json=_json(settings, response))
 

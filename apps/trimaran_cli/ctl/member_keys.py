@@ -11,7 +11,7 @@ import trio
 from google.protobuf.struct_pb2 import Struct
 
 from trimaran.api.errors import ApiError, DeadlineExceeded, Timeout, TimeoutDueToConnectionLost
-from trimaran_cli.ctl.session import text_of
+from trimaran_cli.ctl.failures import text_of
 from trimaran_client.client import Client
 from trimaran_support.key_report import DONE, REENCRYPT_PATH, RUNNING, STATUS_PATH, KeyReport
 

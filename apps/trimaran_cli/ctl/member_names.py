@@ -7,18 +7,17 @@ from typing import Final
 
 from trimaran.api import messages as pb
 from trimaran.api.errors import PermissionDenied
+from trimaran_cli.ctl.calls import Caller, members_of
 from trimaran_cli.ctl.exits import EXIT_BAD_ARGS, Failed
 from trimaran_cli.ctl.printer_keys import printable
-from trimaran_cli.ctl.session import members_of
 from trimaran_cli.ctl.values import parse_member
-from trimaran_client.client import Client
 
 #: Docker's default host names have 12 hexadecimal digits. A longer number is always an ID, so that a repeated removal
 #: never hits a new member that is named after the old one's ID.
 _NAME_DIGITS_MAX: Final = 12
 
 
-async def find_member(client: Client, word: str) -> int:
+async def find_member(client: Caller, word: str) -> int:
     """The ID. Raises Failed for an unknown or ambiguous name; an unknown ID is for the server to reject."""
     try:
         number = parse_member(word)

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from trimaran.api import messages as pb
+from trimaran_cli.ctl.calls import call
 from trimaran_cli.ctl.exits import EXIT_BAD_ARGS, Failed, bad_args
 from trimaran_cli.ctl.flags import Settings, command
 from trimaran_cli.ctl.member_names import find_member
 from trimaran_cli.ctl.printer import show
-from trimaran_cli.ctl.session import call, run
+from trimaran_cli.ctl.session import run
 from trimaran_client.remote.connecting import RemoteClient
 
 

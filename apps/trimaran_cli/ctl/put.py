@@ -8,13 +8,13 @@ from typing import Any
 import click
 
 from trimaran.api import messages as pb
+from trimaran_cli.ctl.calls import ask
 from trimaran_cli.ctl.exits import Failed, bad_args
 from trimaran_cli.ctl.flags import Settings, command
 from trimaran_cli.ctl.grammar import flag
 from trimaran_cli.ctl.printer import show
 from trimaran_cli.ctl.printer_keys import put_lines
 from trimaran_cli.ctl.ranges import key_bytes
-from trimaran_cli.ctl.session import ask
 from trimaran_cli.ctl.values import parse_lease
 
 _NEEDS = "put command needs 1 argument and input from stdin or 2 arguments"

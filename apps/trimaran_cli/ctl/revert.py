@@ -14,6 +14,7 @@ import click
 from trimaran.api.errors import ApiError, NoSpace
 from trimaran.api.keyrange import KeyRange, prefix_range
 from trimaran_cli.ctl.exits import EXIT_ERROR, EXIT_INTERRUPTED, Failed, bad_args
+from trimaran_cli.ctl.failures import next_step, text_of
 from trimaran_cli.ctl.flags import Settings, command, credentials
 from trimaran_cli.ctl.grammar import flag
 from trimaran_cli.ctl.preview import confirm, lease_line, show_steps, skipped_lines
@@ -22,7 +23,7 @@ from trimaran_cli.ctl.printer_keys import counted
 from trimaran_cli.ctl.progress import counting
 from trimaran_cli.ctl.ranges import one_key
 from trimaran_cli.ctl.revert_source import Backup, read_backup, second_of
-from trimaran_cli.ctl.session import for_stored_values, next_step, run, text_of, until_signal
+from trimaran_cli.ctl.session import for_stored_values, run, until_signal
 from trimaran_cli.values import TIME_HELP, TimeType, UserPath
 from trimaran_client.client import Client
 from trimaran_client.undo.revert import Revert, RevertPreview

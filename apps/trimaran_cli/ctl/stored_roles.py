@@ -14,8 +14,9 @@ from google.protobuf.struct_pb2 import Struct
 
 from trimaran.api.errors import ApiError, AuthFailed, DeadlineExceeded
 from trimaran.api.gotext import escaped
+from trimaran_cli.ctl.calls import call
 from trimaran_cli.ctl.flags import Settings
-from trimaran_cli.ctl.session import call, run
+from trimaran_cli.ctl.session import run
 from trimaran_client.remote.connecting import RemoteClient
 from trimaran_client.remote.failures import NotSent
 

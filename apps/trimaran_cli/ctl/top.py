@@ -19,11 +19,12 @@ from trimaran.api.errors import ApiError, StatusCode
 from trimaran_cli.ctl.columns import cut
 from trimaran_cli.ctl.diagnostics import diagnose
 from trimaran_cli.ctl.exits import Failed, bad_args
+from trimaran_cli.ctl.failures import text_of
 from trimaran_cli.ctl.flags import Settings, command
 from trimaran_cli.ctl.grammar import flag
 from trimaran_cli.ctl.printer import emit, show_json, unsupported
 from trimaran_cli.ctl.printer_keys import printable
-from trimaran_cli.ctl.session import for_long_calls, run, text_of, until_signal
+from trimaran_cli.ctl.session import for_long_calls, run, until_signal
 from trimaran_cli.ctl.terminal import until_quit_key
 from trimaran_cli.ctl.top_view import MEASURES, TABLES, Report, Screen, View
 from trimaran_cli.values import Duration

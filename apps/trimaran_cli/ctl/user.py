@@ -5,12 +5,12 @@ from __future__ import annotations
 import click
 
 from trimaran.api import messages as pb
+from trimaran_cli.ctl.calls import ask, call
 from trimaran_cli.ctl.exits import bad_args
 from trimaran_cli.ctl.flags import Settings, command
 from trimaran_cli.ctl.grammar import CtlGroup, flag
 from trimaran_cli.ctl.printer import Table, show
 from trimaran_cli.ctl.role import role_lines
-from trimaran_cli.ctl.session import ask, call
 from trimaran_cli.ctl.stdin import input_lines, prompt_password
 from trimaran_cli.ctl.stored_roles import ask_and_warn, run_and_warn
 from trimaran_client.remote.connecting import RemoteClient

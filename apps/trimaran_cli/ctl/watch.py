@@ -18,8 +18,10 @@ import trio
 
 from trimaran.api import messages as pb
 from trimaran.api.errors import ApiError
+from trimaran_cli.ctl.calls import call
 from trimaran_cli.ctl.denials import show_profile_step
 from trimaran_cli.ctl.exits import EXIT_BAD_ARGS, EXIT_INTERRUPTED, EXIT_INVALID_INPUT, Failed, bad_args
+from trimaran_cli.ctl.failures import text_of
 from trimaran_cli.ctl.flags import Settings, command
 from trimaran_cli.ctl.gotext import quote, split_line
 from trimaran_cli.ctl.grammar import flag
@@ -28,7 +30,7 @@ from trimaran_cli.ctl.printer import emit, show, unsupported
 from trimaran_cli.ctl.printer_json import message_value
 from trimaran_cli.ctl.printer_keys import kv_lines
 from trimaran_cli.ctl.ranges import key_bytes
-from trimaran_cli.ctl.session import call, run, text_of
+from trimaran_cli.ctl.session import run
 from trimaran_cli.ctl.stdin import input_lines
 from trimaran_cli.ctl.values import Int64
 from trimaran_client.remote.connecting import RemoteClient

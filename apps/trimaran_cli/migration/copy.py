@@ -15,8 +15,8 @@ from typing import NoReturn
 import anyio
 
 from trimaran.api.errors import ApiError
+from trimaran_cli.ctl.calls import members_of
 from trimaran_cli.ctl.member_keys import reason_of, report_of
-from trimaran_cli.ctl.session import members_of
 from trimaran_cli.migration.cutover import Follower, MigrationProgress
 from trimaran_cli.migration.fence import MigrationFailed, WriteFreeze, check_no_fence
 from trimaran_client.client import Client

@@ -25,7 +25,6 @@ from trimaran_client.file_locks import is_locked
 from trimaran_client.holders import Holders
 from trimaran_client.log_relay import LOG
 from trimaran_client.remote.endpoint import ServerEndpoint, parse_endpoint
-from trimaran_client.remote.failures import DialFailed
 from trimaran_client.remote.visits import Visits
 from trimaran_client.system import SYSTEM
 from trimaran_client.tasks import Tasks
@@ -38,6 +37,7 @@ from trimaran_host.shared.plan import DefaultTimeout, Plan
 from trimaran_host.shared.restarts import Restarts
 from trimaran_host.shared.run_directory import ClientFile, RunDirectory
 from trimaran_host.shared.terms import Standing, StoreConflictError, Terms
+from trimaran_support.dial_errors import DialFailed
 
 #: A host that dies this often before it is ready was not just killed.
 _LAUNCHES_MAX: Final = 3

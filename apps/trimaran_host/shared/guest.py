@@ -20,7 +20,6 @@ import trimaran
 from trimaran.failures import StartupError
 from trimaran_client.remote.connecting import EtcdctlConnection, RemoteClient
 from trimaran_client.remote.endpoint import ServerEndpoint
-from trimaran_client.remote.failures import DialFailed
 from trimaran_client.system import SYSTEM
 from trimaran_host.shared.decision import OwnState, Role, Step, StoreState
 from trimaran_host.shared.launch import launch, leave
@@ -28,6 +27,7 @@ from trimaran_host.shared.participant import Participant
 from trimaran_host.shared.plan import Plan
 from trimaran_host.shared.run_directory import RunDirectory
 from trimaran_host.shared.terms import Terms
+from trimaran_support.dial_errors import DialFailed
 
 #: The longest wait for a host that another process starts, and the pause after its own has failed.
 _WAIT_S: Final = 30.0

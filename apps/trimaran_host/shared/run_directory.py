@@ -47,7 +47,7 @@ from trimaran.failures import StartupError
 from trimaran.hooks.storage import StorageError, StorageLockedError
 from trimaran_client.file_locks import NO_FORK, LockFile, is_locked, local_lock_option
 from trimaran_client.log_relay import LOG
-from trimaran_client.remote.endpoint import DIRECTORY_SOCKET, creation_advice, request_socket
+from trimaran_client.remote.endpoint import DIRECTORY_SOCKET, GUEST_LOCK, creation_advice, request_socket
 from trimaran_host.shared.decision import Facts, StoreState
 from trimaran_host.shared.terms import StoreConflictError, Terms
 from trimaran_support.socket_paths import socket_address
@@ -68,7 +68,7 @@ class RunDirectory:
         self.path = self.socket.parent
         self.host_lock = self.path / "host.lock"
         self.next_lock = self.path / "next.lock"
-        self.guest_lock = self.path / "guest.lock"
+        self.guest_lock = data_dir / GUEST_LOCK
         self.member_lock = self.path / "member.lock"
         self.saving_lock = self.path / "saving.lock"
         self.join_lock = self.path / "join.lock"

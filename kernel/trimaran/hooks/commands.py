@@ -8,9 +8,7 @@ except those that docs/reference/commands.md#command-names lists.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final, NamedTuple
-
-from trimaran.hooks.discovery import PluginKind
+from typing import NamedTuple
 
 #: Version of this interface. A plugin declares the version it was written for; any other is refused when it is loaded.
 COMMANDS_API_VERSION = 1
@@ -31,6 +29,3 @@ class CommandsPlugin(NamedTuple):
     summary: str
     commands: Sequence[Command]
     api_version: int = COMMANDS_API_VERSION
-
-
-COMMANDS: Final = PluginKind("commands", CommandsPlugin, COMMANDS_API_VERSION)

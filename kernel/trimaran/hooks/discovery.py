@@ -1,6 +1,7 @@
 """Imports a plugin, from its entry point or from the source that the caller has given, and calls its hook.
 
-Imports no plugin interface, so `trimaran --help` can use it. loader.py has the kinds of plugin that a node loads.
+Imports no plugin interface but that of commands, so `trimaran --help` can use it. loader.py has the kinds of
+plugin that a node loads.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ import pluggy
 
 from trimaran.failures import StartupError
 from trimaran.hooks import spec
+from trimaran.hooks.commands import COMMANDS_API_VERSION, CommandsPlugin
 
 _ERROR_LENGTH_MAX: Final = 300
 
@@ -40,6 +42,9 @@ class PluginKind:
     @property
     def hook(self) -> str:
         return f"trimaran_{self.name}"
+
+
+COMMANDS: Final = PluginKind("commands", CommandsPlugin, COMMANDS_API_VERSION)
 
 
 class PluginSource(Protocol):

@@ -12,9 +12,8 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Final, Protocol
 
 from trimaran.hooks.auth import AUTH_API_VERSION, AuthPlugin
-from trimaran.hooks.commands import COMMANDS
+from trimaran.hooks.discovery import COMMANDS, Loader
 from trimaran.hooks.discovery import GivenName as GivenName
-from trimaran.hooks.discovery import Loader
 from trimaran.hooks.discovery import PluginError as PluginError
 from trimaran.hooks.discovery import PluginKind as PluginKind
 from trimaran.hooks.discovery import installed as installed

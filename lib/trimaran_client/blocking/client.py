@@ -29,7 +29,7 @@ from trimaran_client.blocking.handles import BlockingPeriodicJob
 from trimaran_client.blocking.lock import BlockingLock
 from trimaran_client.blocking.operating import BlockingAuth, BlockingCluster, BlockingMaintenance
 from trimaran_client.blocking.queues import BlockingPriorityQueue, BlockingQueue, BlockingWorkQueue
-from trimaran_client.blocking.routes import Route, complete_here, route_of, until
+from trimaran_client.blocking.routes import Route, route_of, until
 from trimaran_client.blocking.sessions import BlockingClaim, BlockingElection, BlockingSession
 from trimaran_client.blocking.typed import BlockingCodecView
 from trimaran_client.blocking.undoing import BlockingHistory, BlockingRevert
@@ -39,7 +39,6 @@ from trimaran_client.client import Client
 from trimaran_client.codec import Codec
 from trimaran_client.counting import UncontendedCounters
 from trimaran_client.detached import begin_closing, workers_of
-from trimaran_client.expiring_rpc import NeedsLoop
 from trimaran_client.locks.session import TTL_S
 from trimaran_client.periodic.schedule import NextTime
 from trimaran_client.queues.work_queue import WorkQueueOptions
@@ -47,6 +46,7 @@ from trimaran_client.requests import Delete, Get, KeyLike, Op, Put, Txn, encode_
 from trimaran_client.threads.portal import Portal
 from trimaran_client.timeouts import CallTimeout, ending_at
 from trimaran_client.values import DeleteResult, OpResult, PutResult, RangePage, TxnResult
+from trimaran_client.without_loop import NeedsLoop, complete_here
 
 M = TypeVar("M", bound=Message)
 P = ParamSpec("P")

@@ -18,7 +18,7 @@ from trimaran.clock import monotonic
 from trimaran_client.backend import Backend
 from trimaran_client.base_client import BaseClient
 from trimaran_client.blocking.blocks import Body, EnteredBlock
-from trimaran_client.blocking.routes import complete_here, until
+from trimaran_client.blocking.routes import until
 from trimaran_client.blocking.waiting import may_be_lost
 from trimaran_client.lifetime import NotOpen
 from trimaran_client.locks.block import ClaimBlock
@@ -27,6 +27,7 @@ from trimaran_client.locks.deadline import responding_s
 from trimaran_client.outage import is_closed
 from trimaran_client.threads.portal import Portal
 from trimaran_client.timeouts import GRACE_S
+from trimaran_client.without_loop import complete_here
 
 C = TypeVar("C")
 

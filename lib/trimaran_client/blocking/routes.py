@@ -14,15 +14,13 @@ for the usual case of a lock or job (direct_locks.py).
 
 from __future__ import annotations
 
-from collections.abc import Coroutine, Mapping
+from collections.abc import Mapping
 from enum import Enum, auto
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 
 from trimaran.api.errors import ApiError
 from trimaran_client.backend import Backend
 from trimaran_client.namespace import NamespaceBackend
-
-T = TypeVar("T")
 
 
 class Route(Enum):
@@ -45,15 +43,6 @@ def route_of(arguments: Mapping[str, object]) -> Route:
         if arguments.get(name) is not None:
             return route
     return Route.CALLING_THREAD
-
-
-def complete_here(call: Coroutine[Any, Any, T]) -> T:
-    try:
-        call.send(None)
-    except StopIteration as ended:
-        result: T = ended.value
-        return result
-    raise AssertionError(f"{call} waits for a loop")
 
 
 def until(here: Any, ends_at: float, failures: list[ApiError] | None = None) -> Backend:

@@ -4,9 +4,12 @@ failures.py           the errors of calls that got no response
 endpoint.py           parses an endpoint's URL
 certificates.py       the TLS settings
 visits.py             shows a directory's next host that this client is running
+tls_handshake.py      runs a TLS handshake on a socket
 dialling.py           connects a socket to an endpoint, with TLS if required
 receiving.py          waits for data on a socket
 grpc.py               encodes and decodes gRPC messages and response headers (pure)
+settings.py           the settings of a connection
+unary.py              collects the response of a call with one message (pure)
 deadlines.py          the deadlines of running calls, watched by one task
 link.py               one open connection: reading, sending, keepalive
 calls.py              running calls on a link, and their errors
@@ -14,6 +17,9 @@ channel.py            one endpoint: calls and streams over a link, which is open
 retrying.py           decides which failed calls may be retried (pure)
 balancer.py           chooses the endpoint: round-robin, without those that fail or lag
 tokens.py             a user's token: requested, stored, renewed
+thread_connection.py  a connection on which the calling thread does its own I/O
+thread_dialling.py    opens one, if that works immediately
+first_attempt.py      the calls of a short command over those
 cluster_check.py      notices endpoints of different clusters
 caller.py             tries endpoints in turn, within the timeout
 continuity.py         notices that the store was restored or replaced

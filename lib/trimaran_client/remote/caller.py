@@ -20,7 +20,7 @@ from trimaran_client.closed import ClientClosed, OwnLoop
 from trimaran_client.detached import DETACHMENT, DetachedCalls
 from trimaran_client.log_relay import LOG
 from trimaran_client.remote.balancer import Balancer, Subchannel
-from trimaran_client.remote.channel import Channel, ChannelSettings, ChannelStream, Metadata
+from trimaran_client.remote.channel import Channel, ChannelStream, Metadata
 from trimaran_client.remote.cluster_check import ClusterCheck
 from trimaran_client.remote.endpoint import ServerEndpoint, parse_endpoint
 from trimaran_client.remote.failures import NotSent
@@ -34,7 +34,8 @@ from trimaran_client.remote.retrying import (
     is_final,
     retry_backoff,
 )
-from trimaran_client.remote.tokens import ClientToken
+from trimaran_client.remote.settings import ChannelSettings
+from trimaran_client.remote.tokens import AUTHENTICATE, ClientToken
 from trimaran_client.system import SYSTEM
 from trimaran_client.tasks import Starter
 from trimaran_client.timeouts import CALL_DEADLINE, Deadline, with_outage
@@ -45,7 +46,6 @@ T = TypeVar("T")
 #: One attempt: (connection, metadata, seconds left or None for no limit).
 Operation: TypeAlias = Callable[[Channel, Metadata, float | None], Awaitable[T]]
 
-_AUTHENTICATE = "/etcdserverpb.Auth/Authenticate"
 _MEMBER_LIST = "/etcdserverpb.Cluster/MemberList"
 _STATUS = "/etcdserverpb.Maintenance/Status"
 _STATUS_REQUEST = pb.StatusRequest().SerializeToString()
@@ -102,6 +102,7 @@ class RemoteCaller:
         #: Says why the store does not serve, if the client can tell; otherwise "".
         self.find_outage: Callable[[], str] = lambda: ""
         self._closed = False
+        self._login_lock = anyio.Lock()
         self._is_replacing_token = False
         self._own_loop = OwnLoop()
         self._metadata = metadata
@@ -135,10 +136,7 @@ class RemoteCaller:
 
     def metadata(self, *, require_leader: bool, is_login: bool = False) -> Metadata:
         """Build a call's metadata. The login itself (`is_login`) is sent without the token."""
-        token = "" if is_login else self.tokens.current
-        found = self._metadata
-        if token:
-            found = (*found, ("token", token))
+        found = (*self._metadata, *self.tokens.metadata(is_login=is_login))
         return (*found, ("hasleader", "true")) if require_leader else found
 
     # -- calls
@@ -206,14 +204,16 @@ class RemoteCaller:
         return await ask()
 
     async def renew_token(self, refused: str) -> None:
-        """Raises ApiError: AuthFailed if the password is wrong."""
-        await self.tokens.renew(refused, self._authenticate)
+        """Get a token other than `refused`, unless another task has. Raises ApiError: AuthFailed if the password is wrong."""
+        async with self._login_lock:
+            if self.tokens.missing or self.tokens.current == refused:
+                await self.tokens.log_in(self._authenticate)
 
     async def renew_token_in_time(self, refused: str) -> None:
         """As `renew_token`, but raises Deadline after `login_timeout_s`: without a quorum, a login never completes."""
         with anyio.move_on_after(self._login_timeout_s):
             return await self.renew_token(refused)
-        raise Deadline(f"{_AUTHENTICATE} took longer than {self._login_timeout_s:g} s; a login needs a quorum")
+        raise Deadline(f"{AUTHENTICATE} took longer than {self._login_timeout_s:g} s; a login needs a quorum")
 
     def note_unanswered(self) -> None:
         """A call has timed out or was cancelled. If its token may be the cause, replace that in the background."""
@@ -241,7 +241,7 @@ class RemoteCaller:
 
         async def authenticate(name: str, password: str) -> str:
             request = pb.AuthenticateRequest(name=name, password=password).SerializeToString()
-            response = await channel.unary(_AUTHENTICATE, request, self.metadata(require_leader=False, is_login=True))
+            response = await channel.unary(AUTHENTICATE, request, self.metadata(require_leader=False, is_login=True))
             return str(pb.AuthenticateResponse.FromString(response).token)
 
         await self.tokens.log_in(authenticate)
@@ -250,9 +250,9 @@ class RemoteCaller:
         request = pb.AuthenticateRequest(name=name, password=password).SerializeToString()
 
         def send(channel: Channel, metadata: Metadata, timeout_s: float | None) -> Awaitable[bytes]:
-            return channel.unary(_AUTHENTICATE, request, metadata, timeout_s)
+            return channel.unary(AUTHENTICATE, request, metadata, timeout_s)
 
-        attempts = _Attempts(self, _AUTHENTICATE, send, _NO_OPTIONS, True, is_login=True)
+        attempts = _Attempts(self, AUTHENTICATE, send, _NO_OPTIONS, True, is_login=True)
         return str(pb.AuthenticateResponse.FromString(await attempts.run(None)).token)
 
     # -- streams

@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 import os
-import ssl
 from pathlib import Path
+from typing import TYPE_CHECKING
 
-from trimaran_client.log_relay import LOG
 from trimaran_support.locations import expand_home
-from trimaran_support.tls_files import FilePath, make_context
 
-__all__ = ["CertificateFiles", "FilePath", "client_context"]
+if TYPE_CHECKING:
+    import ssl
+
+    from trimaran_support.tls_files import FilePath
 
 
 def client_context(
@@ -25,6 +26,10 @@ def client_context(
     Without `ca_file`, the system's CAs are trusted; `verify` False trusts any server. Raises ValueError with
     the name of a file that cannot be used.
     """
+    import ssl  # only now, because it takes a command without TLS a tenth of its time
+
+    from trimaran_support.tls_files import make_context
+
     if bool(cert_file) != bool(key_file):
         raise ValueError(f"a client certificate needs both files: cert_file={cert_file!r} and key_file={key_file!r}")
     names = ("cert_file", "key_file", "ca_file")
@@ -70,6 +75,8 @@ class CertificateFiles:
             except ValueError as error:
                 if self._context is None:
                     raise
+                from trimaran_client.log_relay import LOG  # a short command does without `logging`
+
                 LOG.warning("the previous certificates stay in use: %s", error)
             self._contents = contents
         return self._context

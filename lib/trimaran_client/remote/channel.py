@@ -8,9 +8,9 @@ from __future__ import annotations
 
 import os
 import ssl
-from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
+from functools import partial
 from math import inf
 from pathlib import Path
 
@@ -20,21 +20,19 @@ import anyio.lowlevel
 from trimaran.api.errors import ApiError, StatusCode
 from trimaran_client.detached import check_not_abandoned
 from trimaran_client.remote.calls import StreamCall, UnaryCall
-from trimaran_client.remote.certificates import CertificateFiles
 from trimaran_client.remote.dialling import dial
 from trimaran_client.remote.endpoint import ServerEndpoint
-from trimaran_client.remote.failures import ConnectionLost, DialFailed, NotSent
-from trimaran_client.remote.grpc import CONTENT_TYPE, GZIP_BYTES_MIN, Head, framed, parse_head
+from trimaran_client.remote.failures import ConnectionLost, NotSent
+from trimaran_client.remote.grpc import GZIP_BYTES_MIN, framed
 from trimaran_client.remote.link import ServerLink
+from trimaran_client.remote.settings import ChannelSettings
 from trimaran_client.system import SYSTEM
 from trimaran_client.tasks import Starter, Tasks
-from trimaran_h2.client import ClientConnection, ClientLimits
-from trimaran_h2.connection import MIB
-from trimaran_h2.headers import Fields
-from trimaran_h2.requests import Metadata, RequestEncoder
+from trimaran_h2.requests import Metadata
 from trimaran_support.addresses import Address, Addresses
+from trimaran_support.dial_errors import DialFailed
 
-__all__ = ["Channel", "ChannelSettings", "ChannelStream", "Metadata"]
+__all__ = ["Channel", "ChannelStream", "Metadata"]
 
 #: A stream's `send` waits while more than this is still unsent.
 OUTBOX_BYTES_MAX = 256 * 1024
@@ -46,39 +44,6 @@ _REDIAL_AFTER_S = 0.25
 _CLOSED = "this client has closed the connection"
 #: The text in a server's GOAWAY to a client that sends PINGs more often than allowed.
 _TOO_MANY_PINGS = "too_many_pings"
-
-
-@dataclass(frozen=True, slots=True)
-class ChannelSettings:
-    """Settings for the connection to an endpoint.
-
-    With `tls` None, an https endpoint uses `certificates`; a given context is changed to offer h2. `gzip` compresses
-    unary requests, but not streams, whose messages are short. The server decides about its responses. PINGs are sent
-    only during calls, or just before one. etcd's servers close a connection with more than one PING in 5 s. After that
-    has happened, the next connection sends them half as often.
-    """
-
-    tls: ssl.SSLContext | None = None
-    dial_timeout_s: float = 5.0
-    keepalive_interval_s: float = 6.0
-    keepalive_timeout_s: float = 4.0
-    send_bytes_max: int = 2 * MIB
-    receive_bytes_max: int = 2**31 - 1
-    gzip: bool = False
-    user_agent: str = "trimaran"
-    certificates: CertificateFiles = field(default_factory=CertificateFiles)
-    #: Whether no endpoint on the network may be plain HTTP.
-    requires_tls: bool = False
-    #: Waits until the server has started, which `dial_timeout_s` does not limit. Raises DialFailed.
-    before_dial: Callable[[ServerEndpoint], Awaitable[None]] | None = None
-    #: Called when a server has responded, before any call is sent to it. It may raise DialFailed.
-    after_dial: Callable[[ServerEndpoint], None] | None = None
-
-    def __post_init__(self) -> None:
-        names = ("dial_timeout_s", "keepalive_interval_s", "keepalive_timeout_s", "send_bytes_max", "receive_bytes_max")
-        for name in names:
-            if getattr(self, name) <= 0:
-                raise ValueError(f"{name} must be positive, got {getattr(self, name)}")
 
 
 class _Dialling:
@@ -112,7 +77,7 @@ class Channel:
     ) -> None:
         if endpoint.path:
             with suppress(FileNotFoundError):  # the working directory was deleted
-                endpoint = replace(endpoint, path=str(Path(endpoint.path).absolute()))  # the program may change it
+                endpoint = endpoint._replace(path=str(Path(endpoint.path).absolute()))  # the program may change it
         self.endpoint = endpoint
         #: The Unix socket's file as it was before `after_dial` accepted the current link, if there is one.
         self.socket_file: os.stat_result | None = None
@@ -121,7 +86,6 @@ class Channel:
         self._tasks = tasks
         self._addresses = addresses or Addresses(endpoint.place, tasks.start_soon)
         self._dialled_at = -inf
-        self._fields = _request_fields(settings)
         self._link: ServerLink | None = None
         self._links: dict[ServerLink, None] = {}
         self._dialling: _Dialling | None = None
@@ -344,21 +308,18 @@ class Channel:
             old.replaced.set()
 
     def _tls_context(self) -> ssl.SSLContext | None:
-        if not self.endpoint.secure:
-            return None
         try:
-            context = self.settings.tls or self.settings.certificates.context()
+            return self.settings.tls_context(self.endpoint)
         except ValueError as error:
             raise DialFailed(str(error)) from error
-        context.set_alpn_protocols(["h2"])
-        return context
 
     async def _established(self, addresses: list[Address]) -> ServerLink:
         """A link whose server has sent its settings. Raises DialFailed."""
         if self._link is not None and _TOO_MANY_PINGS in self._link.connection.goaway_text:
             self._keepalive_interval_s *= 2
         sock, tls = await dial(self.endpoint, self._tls_context(), addresses)
-        link = ServerLink(sock, tls, self.new_connection, self._keepalive_interval_s, self.settings.keepalive_timeout_s)
+        new_connection = partial(self.settings.new_connection, self.endpoint)
+        link = ServerLink(sock, tls, new_connection, self._keepalive_interval_s, self.settings.keepalive_timeout_s)
         self._tasks.start_soon(self._run, link)
         self._links[link] = None
         try:
@@ -379,11 +340,6 @@ class Channel:
             await link.run()
         finally:
             del self._links[link]
-
-    def new_connection(self, on_output: Callable[[], None], now: float) -> ClientConnection[Head]:
-        scheme = "https" if self.endpoint.secure else "http"
-        encoder = RequestEncoder(scheme, self.endpoint.authority, self._fields)
-        return ClientConnection(ClientLimits(), encoder, parse_head, on_output, now)
 
     # ---- closing
 
@@ -496,12 +452,3 @@ def _socket_file(endpoint: ServerEndpoint) -> os.stat_result | None:
     with suppress(OSError):  # the file was deleted
         return os.stat(endpoint.path) if endpoint.path else None
     return None
-
-
-def _request_fields(settings: ChannelSettings) -> Fields:
-    return (
-        (b"te", b"trailers"),
-        (b"content-type", CONTENT_TYPE.encode()),
-        (b"user-agent", settings.user_agent.encode("ascii")),
-        (b"grpc-accept-encoding", b"gzip"),
-    )

@@ -21,17 +21,18 @@ from trimaran_client.loop_clock import keep_loop_running
 from trimaran_client.opening import Opening
 from trimaran_client.remote.backend import RemoteBackend
 from trimaran_client.remote.caller import RemoteCaller
-from trimaran_client.remote.certificates import CertificateFiles, FilePath
-from trimaran_client.remote.channel import ChannelSettings
+from trimaran_client.remote.certificates import CertificateFiles
 from trimaran_client.remote.endpoint import ServerEndpoint, parse_endpoint
 from trimaran_client.remote.renewals import RemoteRenewals
 from trimaran_client.remote.reopening import Reopening
+from trimaran_client.remote.settings import ChannelSettings
 from trimaran_client.remote.tokens import ClientToken
 from trimaran_client.remote.visits import Visits
 from trimaran_client.remote.watches import Watches
 from trimaran_client.system import SYSTEM
 from trimaran_client.tasks import Tasks
 from trimaran_client.timeouts import TIMEOUT_S
+from trimaran_support.tls_files import FilePath
 
 #: The oldest etcd version with every API that this client uses: learners, progress on request.
 OLDEST_VERSION = (3, 4)
@@ -239,8 +240,6 @@ class connect(Opening[RemoteClient]):  # noqa: N801  # used as a function: `asyn
         self._credentials = (user, password, token)
         self._options = CallOptions(timeout_s, require_leader)
         self._metadata = tuple(metadata)
-        if user:
-            self._metadata += (("trimaran-has-user", "true"),)  # or a shared store would take it for its own program
         self._probe_interval_s = probe_interval_s
         self._auto_sync_interval_s = auto_sync_interval_s
         self._reject_old_cluster = reject_old_cluster

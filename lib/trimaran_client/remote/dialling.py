@@ -19,15 +19,15 @@ import anyio
 from trimaran.platforms import AF_UNIX
 from trimaran_client.file_locks import is_locked
 from trimaran_client.remote.endpoint import ServerEndpoint, creation_advice, is_directory, request_socket
-from trimaran_client.remote.failures import DialFailed, describe_error
+from trimaran_client.remote.tls_handshake import shake_hands
 from trimaran_client.system import SYSTEM
 from trimaran_client.tasks import Tasks
 from trimaran_support.addresses import Address, look_up
 from trimaran_support.connecting import connect, connect_any
+from trimaran_support.dial_errors import DialFailed, describe_error
 from trimaran_support.readiness import wait_ready
 from trimaran_support.tls_files import TlsPipe
 
-HANDSHAKE_READ_BYTES: Final = 16 * 1024
 #: A server looks for a request for its socket four times a second.
 _SOCKET_CHECKS: Final = 10
 _SOCKET_CHECK_S: Final = 0.05
@@ -47,7 +47,7 @@ async def dial(
         if context is None:
             return sock, None
         tls = TlsPipe(context, endpoint.host)
-        await _handshake(sock, tls)
+        await shake_hands(sock, tls, wait_ready)
     except OSError as error:
         sock.close()
         raise DialFailed(f"TLS handshake: {describe_error(error)}") from error
@@ -78,41 +78,3 @@ async def _connect_to_directory(endpoint: ServerEndpoint) -> socket.socket:
         raise DialFailed(f"cannot reach or request its socket: {describe_error(error)}") from error
     advice = "" if _has_store(endpoint) else f", and it has no store: {creation_advice(endpoint.url)}"
     raise DialFailed(f"no process has this directory open with open_store or `trimaran serve`{advice}")
-
-
-async def _handshake(sock: socket.socket, tls: TlsPipe) -> None:
-    """Run the TLS handshake. `tls` keeps data that arrives together with its end. Raises DialFailed, OSError."""
-    while True:
-        tls.shake_hands()
-        if tls.failure is not None:
-            with suppress(OSError):  # send the TLS alert, if the socket accepts it
-                sock.send(tls.take_output())
-            raise DialFailed(describe_error(tls.failure)) from tls.failure
-        await _send_all(sock, tls.take_output())
-        if tls.ready:
-            break
-        tls.feed(await _receive(sock))
-    if tls.protocol != "h2":
-        raise DialFailed(
-            f"TLS: the server negotiated {tls.protocol or 'no protocol'} instead of h2 (ALPN): is it an etcd server?"
-        )
-
-
-async def _receive(sock: socket.socket) -> bytes:
-    while True:
-        await wait_ready(sock, is_write=False)
-        try:
-            data = sock.recv(HANDSHAKE_READ_BYTES)
-        except BlockingIOError:
-            continue
-        if not data:
-            raise DialFailed("TLS: the server closed the connection during the handshake")
-        return data
-
-
-async def _send_all(sock: socket.socket, data: bytes) -> None:
-    while data:
-        try:
-            data = data[sock.send(data) :]
-        except BlockingIOError:
-            await wait_ready(sock, is_write=True)

@@ -11,9 +11,8 @@ from __future__ import annotations
 import os
 import shlex
 from contextlib import suppress
-from dataclasses import dataclass
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 from urllib.parse import urlsplit
 
 from trimaran.platforms import require_posix
@@ -24,10 +23,11 @@ PORT_DEFAULT: Final = 2379
 DIRECTORY_SOCKET: Final = "trimaran.run/socket"
 #: `trimaran serve` listens there only once a client has created this file: some tools cannot copy a directory with a socket.
 SOCKET_REQUEST: Final = "trimaran.run/wanted"
+#: Locked by a host that serves only commands.
+GUEST_LOCK: Final = "trimaran.run/guest.lock"
 
 
-@dataclass(frozen=True, slots=True)
-class ServerEndpoint:
+class ServerEndpoint(NamedTuple):
     """A member's address.
 
     `host` is also the required name in its certificate; `path` is "" unless it is a unix socket.

@@ -7,8 +7,6 @@ StreamBroken keeps the code that gRPC gives it, INTERNAL.
 from __future__ import annotations
 
 from trimaran.api.errors import ApiError, StatusCode, StatusError
-from trimaran_support.dial_errors import DialFailed as DialFailed
-from trimaran_support.dial_errors import describe_error as describe_error
 
 
 class _Unanswered(ApiError):

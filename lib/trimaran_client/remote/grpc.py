@@ -9,9 +9,8 @@ from __future__ import annotations
 
 import zlib
 from collections import deque
-from dataclasses import dataclass
 from struct import Struct
-from typing import Final
+from typing import Final, NamedTuple
 from urllib.parse import unquote_to_bytes
 
 from trimaran.api.advice import ADVICE_FIELD, with_advice
@@ -61,8 +60,7 @@ _RESET_CODES: Final[dict[int, StatusCode]] = {
 }
 
 
-@dataclass(frozen=True, slots=True)
-class Head:
+class Head(NamedTuple):
     """The relevant fields of one header block. `code` is NO_STATUS if there is no valid grpc-status."""
 
     http_status: int

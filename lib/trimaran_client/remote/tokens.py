@@ -1,6 +1,6 @@
 """A user's token: requested when first needed, shared by all calls, and renewed when a server rejects it.
 
-Invariants: calls share one request for a token; the password leaves this object only in that request.
+Invariant: the password leaves this object only in the request for a token.
 """
 
 from __future__ import annotations
@@ -8,11 +8,11 @@ from __future__ import annotations
 import re
 from collections.abc import Awaitable, Callable
 
-import anyio
-
 from trimaran.api.errors import AuthNotEnabled
 from trimaran_client.system import SYSTEM
+from trimaran_h2.requests import Metadata
 
+AUTHENTICATE = "/etcdserverpb.Auth/Authenticate"
 #: Random letters, and the log index of the login. Source: etcd server/auth/simple_token.go (behaviour).
 _ETCD_SIMPLE = re.compile(r"[A-Za-z]+\.\d+")
 
@@ -26,7 +26,6 @@ class ClientToken:
         self._password = password
         self._known = not user
         self._given_at = float("-inf")
-        self._lock = anyio.Lock()
 
     def __repr__(self) -> str:
         return f"<Tokens of {self._user or 'nobody'}>"
@@ -34,6 +33,12 @@ class ClientToken:
     @property
     def has_user(self) -> bool:
         return bool(self._user)
+
+    def metadata(self, *, is_login: bool) -> Metadata:
+        """What identifies the caller. The login itself is sent without the token."""
+        # Without this field, a shared store would take the caller for its own program.
+        user = (("trimaran-has-user", "true"),) if self._user else ()
+        return (*user, ("token", self.current)) if self.current and not is_login else user
 
     @property
     def age_s(self) -> float:
@@ -47,18 +52,11 @@ class ClientToken:
 
     @property
     def missing(self) -> bool:
-        """Whether `renew` must be called before the next request."""
+        """Whether `log_in` must be called before the next request."""
         return not self._known
 
-    async def renew(self, refused: str, authenticate: Callable[[str, str], Awaitable[str]]) -> None:
-        """Get a token other than `refused`, unless another task already has. Raises the errors of `authenticate`."""
-        async with self._lock:
-            if self._known and self.current != refused:
-                return
-            await self.log_in(authenticate)
-
     async def log_in(self, authenticate: Callable[[str, str], Awaitable[str]]) -> None:
-        """Like `renew`, without waiting for other requests, whose connection may be dead."""
+        """Get a new token. Raises the errors of `authenticate`."""
         try:
             self.current = await authenticate(self._user, self._password)
         except AuthNotEnabled:

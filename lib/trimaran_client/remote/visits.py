@@ -11,7 +11,7 @@ from pathlib import Path
 
 from trimaran_client.file_locks import NO_FORK, LockFile
 from trimaran_client.remote.endpoint import DIRECTORY_SOCKET, ServerEndpoint, is_directory
-from trimaran_client.remote.failures import DialFailed, describe_error
+from trimaran_support.dial_errors import DialFailed, describe_error
 
 
 class Visits:

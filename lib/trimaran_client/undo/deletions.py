@@ -14,8 +14,8 @@ from trimaran.api.keyrange import KeyRange
 from trimaran_client.backend import Backend
 from trimaran_client.log_relay import LOG
 from trimaran_client.requests import Get, WatchFrom, fresh
+from trimaran_client.undo.errors import HistoryCompacted
 from trimaran_client.undo.history import History
-from trimaran_client.undo.times import HistoryCompacted
 from trimaran_client.values import Event, EventKind, StoreReplaced, WatchCompacted
 from trimaran_client.watching import Watch
 

@@ -1,4 +1,4 @@
-"""Times and revisions: the client's side of the Times RPC, and the errors for points that cannot be read.
+"""Times and revisions: the client's side of the Times RPC.
 
 A time stands for the state at the beginning of its second. Relative times count from the member's clock.
 """
@@ -14,6 +14,7 @@ from trimaran.api.errors import ApiError, Compacted, FutureRev, PermissionDenied
 from trimaran_client.backend import Backend
 from trimaran_client.log_relay import LOG
 from trimaran_client.requests import Get, WatchFrom
+from trimaran_client.undo.errors import HistoryCompacted, TimesUnavailable
 from trimaran_client.values import WatchCompacted
 from trimaran_client.watching import Watch
 from trimaran_support.times import format_time, parse_time
@@ -25,32 +26,6 @@ _PATH: Final = "/trimaran.History/Times"
 _REVISIONS_PER_CALL: Final = 1_000
 #: The members' clocks may differ by this much without a warning.
 _SKEW_S: Final = 5
-
-
-class TimesUnavailable(ApiError):
-    """The server has no times for those revisions, or a wrong clock makes the time ambiguous. Use a revision instead."""
-
-    code = StatusCode.FAILED_PRECONDITION
-    text = "the server does not record the times of revisions: that needs a trimaran server"
-    retry_safe = True
-
-
-class HistoryCompacted(Compacted):
-    """The time or revision is older than the retained history.
-
-    `oldest_revision` and `oldest_time` are the first that can still be read; the time is None if it is unknown.
-    """
-
-    def __init__(self, oldest_revision: int, oldest_time: datetime | None = None) -> None:
-        self.oldest_revision = oldest_revision
-        self.oldest_time = oldest_time
-        oldest = f"revision is {oldest_revision}"
-        if oldest_time is not None:
-            oldest = f"time is {format_time(oldest_time.timestamp())}, and the oldest {oldest}"
-        super().__init__(f"that part of the history has been compacted: the oldest available {oldest}")
-
-    def __reduce__(self) -> tuple[object, ...]:
-        return HistoryCompacted, (self.oldest_revision, self.oldest_time)
 
 
 async def ask_times(backend: Backend, revisions: Sequence[int] = ()) -> pb.TimesResponse | None:

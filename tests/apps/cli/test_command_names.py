@@ -7,8 +7,8 @@ from click.testing import CliRunner
 
 from trimaran.hooks import discovery
 from trimaran_cli import main
-from trimaran_cli.builtin import LATER_NAMES
 from trimaran_cli.catalog import Catalog
+from trimaran_cli.command_list import LATER_NAMES
 
 DECLARATION = """
 from trimaran.hooks import hookimpl

@@ -100,7 +100,7 @@ def test_addition_warns_if_the_quorum_needs_an_unstarted_member(monkeypatch, mem
         return response(members=members)
 
     monkeypatch.setattr(member, "call", call)
-    monkeypatch.setattr(member, "run", lambda settings, work: trio.run(work, None))
+    monkeypatch.setattr(member, "run_short", lambda settings, work: trio.run(work, None))
     result = CliRunner().invoke(member.add, ["new", "--peer-urls", "http://127.0.0.1:9", *flags])
     assert result.exit_code == 0
     assert result.stdout.startswith("Member ")

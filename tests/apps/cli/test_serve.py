@@ -128,8 +128,8 @@ def test_serving_imports_no_other_command() -> None:
     code = "import sys, trimaran_cli.serve; print(sorted(name for name in sys.modules if name.startswith('trimaran_cli.')))"
     found = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
     names = (
-        "builtin",
         "catalog",
+        "command_list",
         "fallbacks",
         "health_check",
         "memory",

@@ -9,8 +9,9 @@ from typing import Any
 import anyio
 
 from trimaran.api import messages as pb
-from trimaran_client.remote.channel import Channel, ChannelSettings
+from trimaran_client.remote.channel import Channel
 from trimaran_client.remote.endpoint import parse_endpoint
+from trimaran_client.remote.settings import ChannelSettings
 
 PUT = "/etcdserverpb.KV/Put"
 RANGE = "/etcdserverpb.KV/Range"

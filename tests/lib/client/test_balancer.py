@@ -16,8 +16,9 @@ from trimaran.api import errors
 from trimaran.api.errors import ApiError
 from trimaran.api.messages import StatusResponse
 from trimaran_client.remote.balancer import LAG_ENTRIES_MAX, Balancer
-from trimaran_client.remote.channel import Channel, ChannelSettings
+from trimaran_client.remote.channel import Channel
 from trimaran_client.remote.endpoint import parse_endpoint
+from trimaran_client.remote.settings import ChannelSettings
 
 pytestmark = pytest.mark.anyio
 
