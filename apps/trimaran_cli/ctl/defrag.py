@@ -84,6 +84,7 @@ def _defragment_directory(
     from trimaran.hooks.loader import PluginError, Plugins
     from trimaran.hooks.storage import StorageError
     from trimaran.node import open_directory
+    from trimaran.runtime.storage.saved_index import INDEX_FILE
     from trimaran_tools.ownership import keeping_owner
 
     if not is_used(data_dir):
@@ -93,6 +94,7 @@ def _defragment_directory(
         with keeping_owner(data_dir), closing(open_directory(config, Plugins())) as opened:
             before = opened.state.size().total
             opened.state.sync()
+            (data_dir / INDEX_FILE).unlink(missing_ok=True)  # it may be encrypted with a key that this retires
             opened.state.defragment()
             after = opened.state.size().total
     except (StorageError, PluginError, OSError) as error:

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, BinaryIO
+from typing import Any, BinaryIO, Protocol, runtime_checkable
 
 from trimaran.hooks.log import Logger
 from trimaran.hooks.order import AskableLog, PendingCall, Position, SharedLog, View
@@ -51,6 +51,20 @@ class Wrapper:
     def wrap_temporary_file(self, file: BinaryIO) -> BinaryIO:
         """Wrap a new, unnamed file that will hold a snapshot. The result must support read, write, seek and close."""
         return file
+
+
+@runtime_checkable
+class SealingWrapper(Protocol):
+    """An optional part of a Wrapper that changes the format or encrypts. Without it, a member saves no index at a stop.
+
+    The index has keys, but no values. A start that uses it does not read the old records.
+    """
+
+    def seal_index(self, data: bytes) -> bytes: ...
+
+    def unseal_index(self, sealed: bytes) -> bytes:
+        """Called after `wrap_state`. If it raises StorageError, the start reads all records instead."""
+        ...
 
 
 @dataclass(frozen=True, slots=True)

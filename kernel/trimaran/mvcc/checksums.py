@@ -28,6 +28,8 @@ _CRC_BYTES: Final = 4
 _BLOCK_ENTRIES: Final = 128
 #: A block is rewritten when at most one of this many entries has a record.
 _SPARSE: Final = 4
+#: The flag of an entry whose record was gone before this run. A record that has just been dropped may still be read.
+_GONE: Final = 2
 _PRIME: Final = 4_294_967_291
 #: Added to each term of a sum, so that the sum also counts them.
 _ONE: Final = 1 << 32
@@ -111,7 +113,8 @@ class Block:
 
 
 class RecordChecksums:
-    """Made from the stored blocks and sum. `load` must see all records before `verify`, `add` or `drop` is called.
+    """Made from the stored blocks and sum. `load` must see all records before `verify`, `add` or `drop` is called,
+    unless `restore` replaces it.
 
     Attributes:
         total: the sum over the existing records.
@@ -150,6 +153,22 @@ class RecordChecksums:
             block.stale[number] = 1
             self._thinned[block.key] = block
 
+    def layout(self) -> bytes:
+        """Identifies the division into blocks, on which `stale_entries` depends."""
+        return b"".join([block.key + len(block.stale).to_bytes(2, "big") for block in self._blocks])
+
+    def stale_entries(self) -> bytes:
+        return b"".join([bytes(block.stale) for block in self._blocks])
+
+    def restore(self, stale_entries: bytes) -> None:
+        """Take what an earlier run has known about the same blocks."""
+        flags, at = stale_entries.replace(b"\x01", bytes([_GONE])), 0
+        for block in self._blocks:
+            end = at + len(block.stale)
+            block.stale, at = bytearray(flags[at:end]), end
+            if block.is_sparse():
+                self._thinned[block.key] = block
+
     def verify(
         self,
         start: tuple[int, int],
@@ -181,6 +200,8 @@ class RecordChecksums:
                     record = records[done]
                     is_here = positions[number] == (record.main % _ONE) << 32 | record.sub
                     if is_here and fields_checksum(record) == fields[number]:
+                        if block.stale[number] == _GONE:
+                            raise ChecksumError(f"revision {record.main}.{record.sub} was removed, but has reappeared")
                         if has_values or record.wire:
                             _check_value(record, wires[number] if has_values else block.entry(number)[3])
                         total += fields[number] + _ONE

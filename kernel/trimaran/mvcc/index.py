@@ -25,7 +25,7 @@ from trimaran.mvcc.key_counts import KeyCounts
 from trimaran.mvcc.old_versions import OldVersions
 from trimaran.mvcc.revision import Revision
 from trimaran.mvcc.sorted_keys import add_all, remove_all, sorted_steps
-from trimaran.mvcc.values import UNLIMITED, ValueCache, encode_stub
+from trimaran.mvcc.values import UNLIMITED, ValueCache, encode_stub, is_stub, stub_of
 
 Position = tuple[int, int]
 
@@ -231,7 +231,11 @@ class KeyIndex:
         tombstone = history.position(past, below - 1)[2]
         return below if tombstone else below - 1
 
-    # -- loading
+    # -- saving and loading
+
+    def stubs(self) -> list[bytes]:
+        """Those of all live keys."""
+        return [wire if is_stub(wire) else stub_of(wire) for wire in self.live.values()]
 
     def load(self, records: Iterable[Revision]) -> None:
         """Add stored records, in ascending order. Then run `load_sorted` to its end before any other use.

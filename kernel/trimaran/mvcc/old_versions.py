@@ -61,6 +61,17 @@ class OldVersions:
         for marks in (self._revision_marks, self._count_marks, self._byte_marks, self._stub_marks):
             del marks[:passed]
 
+    def totals(self) -> list[list[int]]:
+        """Everything that it knows, for `restore`."""
+        running = [self._revision, self._count, self._bytes, self._stubs, self._marked_count, self._marked_bytes]
+        marks = self._revision_marks, self._count_marks, self._byte_marks, self._stub_marks
+        return [running, *[each.tolist() for each in marks]]
+
+    def restore(self, totals: list[list[int]]) -> None:
+        self._revision, self._count, self._bytes, self._stubs, self._marked_count, self._marked_bytes = totals[0]
+        self._revision_marks, self._count_marks = array("q", totals[1]), array("q", totals[2])
+        self._byte_marks, self._stub_marks = array("q", totals[3]), array("q", totals[4])
+
     @property
     def count(self) -> int:
         return self._count - self._count_marks[0]

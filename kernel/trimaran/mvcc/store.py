@@ -16,10 +16,10 @@ from collections.abc import Callable, Generator, Iterable, Iterator
 from itertools import chain
 from typing import Any, Final, NamedTuple
 
-from trimaran.api.wire import mod_revision
+from trimaran.api.wire import lease_of, mod_revision
 from trimaran.metrics.member import MemberMetrics
 from trimaran.mvcc.batch import WriteBatch
-from trimaran.mvcc.errors import CompactedRevision, FutureRevision
+from trimaran.mvcc.errors import ChecksumError, CompactedRevision, FutureRevision
 from trimaran.mvcc.index import KeyIndex, Position
 from trimaran.mvcc.pace import BYTES_PER_KEY, KEYS_PER_DISK_READ, Pace
 from trimaran.mvcc.pace import SLICE_KEYS as SLICE_KEYS
@@ -163,20 +163,46 @@ class Store:
         # The records alone are not enough: a compaction may have removed the newest one, a tombstone.
         self.compact_revision = max(self.finished_compact_revision, self._meta(SCHEDULED_COMPACT_KEY))
         self.revision = max(self.revision, self.compact_revision)
-        start, done, read = (0, 0), 0, self._loader()
-        limit = _LOAD_RECORDS if self._load_values else _FIRST_LOAD_RECORDS
-        while not self._has_records and (records := read(start, limit)):
-            self._load(records)
-            if not self._load_values:  # the view may return them all the same
-                limit = min(
-                    2 * limit, _LOAD_RECORDS, 1 + _LOAD_BYTES // (1 + max([len(each.wire) for each in records]))
-                )
-            last = records[-1]
-            start, done = (last.main, last.sub + 1), done + len(records)
-            yield done
+        done = 0
+        if not self._has_records:
+            for records in self.stored_records((0, 0)):
+                self._load(records)
+                done += len(records)
+                yield done
         self.index.old_versions.compact(self.compact_revision)
         for _ in self.index.load_sorted(self.revision, in_steps=self._load_values):
             yield done
+
+    def load_saved(
+        self, revision: int, stubs: list[bytes], subs: dict[bytes, int], older: dict[bytes, bytearray]
+    ) -> Iterator[None]:
+        """Take the parts of a saved index, so that `load_slices` reads no records. Raises ChecksumError."""
+        index = self.index
+        index.subs, index.older = subs, older
+        for number, stub in enumerate(stubs, 1):
+            key = key_of(stub)
+            wire = self.view.revision(mod_revision(stub), subs.get(key, 0)) if self._load_values else stub
+            if wire is None:
+                raise ChecksumError(f"revision {mod_revision(stub)}.{subs.get(key, 0)} is missing")
+            index.live[key] = wire
+            self.values.replaced(key, None, wire)
+            if lease := lease_of(stub):
+                self.leased[key] = lease
+            if number % _LOAD_RECORDS == 0:
+                yield
+        self.values.trim()
+        self.revision, self._has_records = revision, True
+
+    def stored_records(self, start: tuple[int, int]) -> Iterator[list[Revision]]:
+        """The view's records from `start` on, in parts, as loading reads them: perhaps without their values."""
+        read = self._loader()
+        limit = _LOAD_RECORDS if self._load_values else _FIRST_LOAD_RECORDS
+        while records := read(start, limit):
+            if not self._load_values:  # the view may return them all the same
+                largest = max([len(each.wire) for each in records])
+                limit = min(2 * limit, _LOAD_RECORDS, 1 + _LOAD_BYTES // (1 + largest))
+            start = (records[-1].main, records[-1].sub + 1)
+            yield records
 
     def _loader(self) -> Callable[[tuple[int, int], int], list[Revision]]:
         if self._load_values or not hasattr(type(self.view), "index_records"):

@@ -43,6 +43,7 @@ from trimaran.runtime.access.policy import Policies
 from trimaran.runtime.base.config import AUTO, ConfigError, NodeConfig
 from trimaran.runtime.base.host import TrioHost
 from trimaran.runtime.base.waiting import wait_for
+from trimaran.runtime.cluster.damage import is_blamed
 from trimaran.runtime.cluster.engine import Engine
 from trimaran.runtime.cluster.recovery import Recovery
 from trimaran.runtime.cluster.resources import Resources
@@ -307,9 +308,13 @@ class Replica(Failures):
         if self.peers.incarnation:
             record_incarnation(self.member, self.peers.incarnation, lambda: self.log.info("incarnation_recorded"))
         self.nursery.start_soon(self._run)
+        if (saved_index := self.stores.saved_index) is not None:
+            saved_index.delete()
         await self._publish(client_urls)
         await self._settle_leases()
         self.disk.remember_files()
+        if saved_index is not None:
+            self.nursery.start_soon(saved_index.verify, self.member)
 
     async def _publish(self, urls: Sequence[str]) -> None:
         published = trio.Event()
@@ -385,6 +390,20 @@ class Replica(Failures):
         self._signal.set()
         self.flush_state()
         await wait_for(self._persistence.when_saved)
+        await self._save_index()
+
+    async def _save_index(self) -> None:
+        stores, member = self.stores, self.member
+        if stores.saved_index is None or stores.checked is None or self.failed or member.removed or is_blamed(member):
+            return
+        # An entry that is being applied in slices has changed the index, but nothing else yet.
+        is_at_rest = self._persistence.is_idle and not (member.holds or member.unsaved or member.store.retired)
+        if is_at_rest and self._persistence.is_state_usable:
+            data = stores.saved_index.capture(
+                member.store, stores.checked, loads_values=stores.loads_values(member.used_bytes)
+            )
+            if data is not None:
+                await stores.log_worker.run(partial(stores.saved_index.write, data))
 
     def halt(self) -> None:
         """End the waiting requests immediately, and save nothing more. Can be repeated, and follow `stop`."""

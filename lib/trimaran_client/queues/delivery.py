@@ -1,7 +1,7 @@
 """Waits for the next job of a work queue, and claims it.
 
-A new job wakes all idle consumers, and each failed claim is a write. So a consumer that has lost a race pauses briefly
-whenever it wakes, until it gets a job.
+A new job wakes several idle consumers (idle_line.py), and each failed claim is a write. So a consumer that has lost a
+race pauses briefly whenever it wakes, until it gets a job.
 
 Invariants: a take reads the claims and a fixed number of other keys, however many jobs wait or have failed. New jobs
 and retries that are due take turns by revision, so no clock can make one kind starve the other.
@@ -32,6 +32,7 @@ from trimaran_client.locks.deadline import responding_within
 from trimaran_client.locks.session import BaseSession, SessionClient
 from trimaran_client.locks.states import State
 from trimaran_client.outage import is_outage, retry_during_outage, until_known
+from trimaran_client.queues.idle_line import IdleLine, IdlePlace
 from trimaran_client.queues.job import Job, JobPlace
 from trimaran_client.queues.job_keys import QueueKeys, RetryPolicy, Waiting
 from trimaran_client.queues.queue import QueueEmpty
@@ -78,11 +79,12 @@ class Delivery(ClaimBlock[Job]):
         ttl_s: int,
         timeout_s: float | None,
         pauses_s: list[float],
+        idle_line: IdleLine,
         stop_timeout_s: float | None,
         doer: Doer | None,
     ) -> None:
         super().__init__(client, ttl_s, timeout_s)
-        self._keys = keys
+        self._keys, self._idle_line = keys, idle_line
         self._name = keys.all[:-1].decode(errors="backslashreplace")
         self._policy, self._stop_timeout_s, self._doer = policy, stop_timeout_s, doer
         self._workers = workers_of(client.backend)
@@ -157,23 +159,39 @@ class Delivery(ClaimBlock[Job]):
     async def _take(self, deadline: float) -> Job:
         if self.session and (job := await self._claim_one([])):  # resume a claim begun by `enter_directly`
             return job
-        while True:
-            front = await self._front(self.client.backend)
-            if front.free:
-                if job := await self._claim_one(front.free):
-                    return job
-                if left_s() <= GRACE_S:  # all so far were dead letters, or went to other consumers
+        place = IdlePlace(self._idle_line, deadline)
+        try:
+            while True:
+                front = await self._front(self.client.backend)
+                if front.free:
+                    await place.leave()
+                    if job := await self._claim_one(front.free):
+                        return job
+                    if left_s() <= GRACE_S:  # all so far were dead letters, or went to other consumers
+                        break
+                elif not await self._wait(front, place, deadline):
                     break
-                continue
-            due_at = anyio.current_time() + front.wait_s
-            # A leader may wait here, inside a block for which a closing client waits in turn.
-            with self._workers.holders.until_closing(), anyio.CancelScope(deadline=min(deadline, due_at)) as scope:
-                await self._until_changed(front.revision)
-            if scope.cancelled_caught and deadline <= due_at:
-                break
-            if self._pause_s:
-                await self._pause(deadline)
+        finally:
+            place.abandon()
         raise QueueEmpty(f"no job was available in {self._name} within {self.timeout_s:g} s")
+
+    async def _wait(self, front: _Front, place: IdlePlace, deadline: float) -> bool:
+        """Wait until a job may be available. False if the deadline comes first."""
+        due_at = anyio.current_time() + front.wait_s
+        # A leader may wait here, inside a block for which a closing client waits in turn.
+        with self._workers.holders.until_closing():
+            if await place.rest(front.revision):
+                return True
+            with anyio.CancelScope(deadline=min(deadline, due_at)) as scope:
+                await self._until_changed(front.revision)
+                place.wake_ups += 1
+        if scope.cancelled_caught and deadline <= due_at:
+            return False
+        if place.is_in_line:  # it yields to a consumer that has just had a job, which need not leave the line first
+            self._pause_s = _PAUSE_S
+        if self._pause_s:
+            await self._pause(deadline)
+        return True
 
     async def _pause(self, deadline: float) -> None:
         await anyio.sleep_until(min(deadline, anyio.current_time() + self._pause_s * SYSTEM.random.uniform(0.2, 1)))

@@ -6,6 +6,7 @@
     {name}/.dead/{id}                   a job that has used up its attempts.
     {name}/claims/{id}                  exists while a consumer has the job, on a lease that has no other key.
     {name}/attempts/{id}                put with each claim, so its version, less its value if any, counts the deliveries.
+    {name}/.idle/{revision}-{lease}     an idle consumer (idle_line.py).
 
 A dead letter that the server refuses to move is *parked*: it stays in its place, behind a lasting claim. The claim's
 value is that place without `{name}/`, which depends on the client's namespace.
@@ -72,6 +73,7 @@ class QueueKeys:
         self.delayed = name + b"/delayed/"
         self.places = (self.jobs, self.retries, self.delayed)
         self.dead = name + b"/.dead/"
+        self.idle = name + b"/.idle/"
         self.claims = name + b"/claims/"
         self.attempts = name + b"/attempts/"
         #: Only keys that continue with a digit, so not those of a queue called "{name}/retries".

@@ -21,6 +21,7 @@ from trimaran_client.locks.session import SessionClient
 from trimaran_client.named import Named
 from trimaran_client.queues.consumer import Consumer, ConsumingWorker, JobForThread
 from trimaran_client.queues.delivery import Delivery, read_together
+from trimaran_client.queues.idle_line import IdleLine
 from trimaran_client.queues.job import Job
 from trimaran_client.queues.job_keys import QueueKeys, RetryPolicy
 from trimaran_client.requests import Delete, Get, Key, KeyLike, Put, encode_key, prefix_bounds
@@ -72,6 +73,7 @@ class WorkQueue(Named):
         self._keys = QueueKeys(encode_key(name))
         self._ttl_s, self._stop_timeout_s = ttl_s, checked_stop_timeout(stop_timeout_s)
         self._pauses_s: list[float] = []
+        self._idle_line = IdleLine(client, self._keys)
         self._policy = RetryPolicy.of(ttl_s, seconds(retry_delay_s), seconds(retry_delay_max_s), attempts_max)
 
     def _shown_name(self) -> bytes:
@@ -144,7 +146,15 @@ class WorkQueue(Named):
 
     def _take(self, timeout_s: float | None, doer: Doer | None) -> Delivery:
         return Delivery(
-            self._client, self._keys, self._policy, self._ttl_s, timeout_s, self._pauses_s, self._stop_timeout_s, doer
+            self._client,
+            self._keys,
+            self._policy,
+            self._ttl_s,
+            timeout_s,
+            self._pauses_s,
+            self._idle_line,
+            self._stop_timeout_s,
+            doer,
         )
 
     def consume(self, function: Callable[[Job], object]) -> Consumer:

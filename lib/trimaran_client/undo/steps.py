@@ -25,7 +25,7 @@ _PAGE_KEYS: Final = 1_000
 #: After this many lookups of single leases, the list of all leases is cheaper.
 _LOOKUPS_MAX: Final = 100
 _LEASES_CACHED_MAX: Final = 10_000
-_JOB_CLAIM: Final = re.compile(rb"/claims/\d{20}-[0-9a-f]{8}\Z")
+_OF_A_CONSUMER: Final = re.compile(rb"/(claims/\d{20}-[0-9a-f]{8}|\.idle/[0-9a-f]{16}-[0-9a-f]+)\Z")
 #: How the key of a permit, a read-write lock or a barrier's waiter ends.
 _NANOSECONDS: Final = re.compile(rb"/\d{16,}\Z")
 
@@ -57,14 +57,16 @@ class RevertStep(NamedTuple):
 
 
 def _is_lock(kv: KeyValue | None) -> bool:
-    """Deleting such a key would let a second holder in, and restoring it would make one that nobody releases.
+    """Whether it is the key of a lock, a permit, a job's claim or an idle consumer.
+
+    Deleting such a key would let a second holder in, and restoring it would make one that nobody releases.
 
     A lease alone does not tell, because registrations and keys with a TTL have one too.
     """
     if kv is None or not kv.lease:
         return False
     is_permit = not kv.value and _NANOSECONDS.search(kv.key)
-    return bool(kv.key.endswith(b"/%x" % kv.lease) or _JOB_CLAIM.search(kv.key) or is_permit)
+    return bool(kv.key.endswith(b"/%x" % kv.lease) or _OF_A_CONSUMER.search(kv.key) or is_permit)
 
 
 class Cursor:

@@ -32,6 +32,7 @@ from trimaran.mvcc.batch import WriteBatch
 from trimaran.mvcc.revision import Revision
 from trimaran.runtime.base.config import ConfigError, NodeConfig
 from trimaran.runtime.storage.checked_state import CheckedState
+from trimaran.runtime.storage.saved_index import SavedIndex
 from trimaran.runtime.storage.stores import Stores, leftover_data, storage_options
 from trimaran.state import meta
 from trimaran_server.shared_log.cache_directory import FAILED, CacheDirectory
@@ -119,6 +120,7 @@ class StateCache(ForwardingState):
             raise
         self.inner = self._stores.checked = CheckedState(self._wrappers.state(state, on_disk=True), always=True)
         self._opened.callback(self.inner.close)
+        self._stores.saved_index = SavedIndex(store, self._wrappers, self._log)
 
     def close(self) -> None:
         try:

@@ -41,7 +41,7 @@ async def resume(
         if position.index < first_index:
             raise StorageError(f"the log's snapshot is newer than entry {position.index}")
         await _check_history(progress, read)
-        machine = await load_machine(stores, log)
+        machine = await load_machine(stores, log, may_skip_records=True)
         _check_machine(machine, progress, cluster_id)
     except SharedLogError:  # not a fault of the cache
         raise

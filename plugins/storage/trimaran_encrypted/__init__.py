@@ -8,9 +8,9 @@ from typing import Annotated, BinaryIO
 
 from trimaran.hooks.order import SharedLog
 from trimaran.hooks.spec import hookimpl
-from trimaran.hooks.storage import LogStore, StateStore
+from trimaran.hooks.storage import LogStore, StateStore, StorageError
 from trimaran.hooks.wrapper import Wrapper, WrapperOptions, WrapperPlugin
-from trimaran_cipher.cipher import Key, id_in
+from trimaran_cipher.cipher import HEADER_BYTES, Key, id_in
 from trimaran_cipher.files import encrypt_temporary_file
 from trimaran_cipher.keyring import Keyring
 from trimaran_encrypted.log import EncryptedLog
@@ -19,6 +19,8 @@ from trimaran_encrypted.state import EncryptedState
 from trimaran_support.key_report import KeyReport
 
 __all__ = ["EncryptedOptions", "Encryption", "Keyring", "trimaran_wrapper"]
+
+_INDEX_CONTEXT = b"I"
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,6 +52,24 @@ class Encryption(Wrapper):
 
     def wrap_temporary_file(self, file: BinaryIO) -> BinaryIO:
         return encrypt_temporary_file(file)
+
+    def seal_index(self, data: bytes) -> bytes:
+        """With the keys that the state needs, which a start from the index would otherwise not find out."""
+        assert self._state is not None
+        needed = b"".join(sorted(self._state.used)).hex().encode()
+        return self._keys.active().seal(_INDEX_CONTEXT, b"%s\n%s" % (needed, data))
+
+    def unseal_index(self, sealed: bytes) -> bytes:
+        plaintext = self._keys.unseal(_INDEX_CONTEXT, sealed)
+        if plaintext is None or self._state is None:
+            raise StorageError("the index cannot be decrypted")
+        line, _, data = plaintext.partition(b"\n")
+        headers = bytes.fromhex(line.decode())
+        needed = {headers[at : at + HEADER_BYTES] for at in range(0, len(headers), HEADER_BYTES)}
+        if needed - {key.header for key in self._keys.keys_in_use(None)}:
+            raise StorageError("the records may need a key that is missing")
+        self._state.used |= needed
+        return data
 
     def report(self) -> KeyReport:
         in_file, problem = self._keys.file_status()

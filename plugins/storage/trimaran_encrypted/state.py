@@ -33,7 +33,8 @@ class EncryptedState(ForwardingState):
     """`log_keys` returns the keys that the log may need.
 
     Attributes:
-        used: the headers of the keys that the state needs. It is complete once everything has been read, as it is at startup.
+        used: the headers of the keys that the state needs. It is complete after a start, which reads either
+            everything or the saved index.
         log_keys_kept: the headers of the keys in the hidden bucket.
     """
 

@@ -17,6 +17,7 @@ from trimaran.hooks.order import SharedLogError
 from trimaran.hooks.storage import StorageCorruptError, StorageError, StorageForeignError, StorageLockedError
 from trimaran.runtime.base.config import ConfigError
 from trimaran.runtime.failure import NodeError
+from trimaran.runtime.storage import saved_index
 from trimaran_cipher.cipher import new_key
 from trimaran_cipher.key_file import KeyFile, write_key_file
 from trimaran_server.shared_log import start
@@ -104,6 +105,14 @@ def flip(path, text):
 def encrypted(folder, *keys):
     write_key_file(folder / "keys", KeyFile(keys[-1], keys))
     return {"wrappers": ["encrypted"], "plugin_options": {"wrapper.encrypted": {"key_file": str(folder / "keys")}}}
+
+
+def test_a_cache_keeps_its_index_from_a_stop_to_the_next_start(site, monkeypatch):
+    monkeypatch.setattr(saved_index, "OLD_VERSIONS_MIN", 1)
+    for value in (b"1", b"2", b"3"):
+        site.run({"a": value})
+    assert site.run() == {b"a": b"3"}
+    assert ("index_loaded" in site.events, site.loads) == (True, 0)
 
 
 @pytest.mark.parametrize("storage", ["sqlite", "lmdb"])

@@ -40,8 +40,6 @@ from trimaran.state.membership import MemberInfo, cluster_id, initial_members
 
 #: Number of records between two log lines about the progress of loading.
 _PROGRESS_RECORDS = 250_000
-#: A state up to this size is loaded with its values. Of a larger one, they are cached when they are first read.
-_LOADED_BYTES_MAX = 64 * 1024 * 1024
 #: How long a member of a new cluster asks the others whether it was started before.
 _ASK_S = 2.0
 #: A single member truncates its log at the start if it has more applied bytes than this: less is not worth two syncs.
@@ -72,7 +70,8 @@ class ConsensusEngine:
             try:
                 step = decide(found.facts(), resources.config)
                 if step is Step.LOAD:
-                    found.machine = await load_machine(stores, log)
+                    is_usual = found.mark is Mark.NONE and not resources.config.force_new_cluster
+                    found.machine = await load_machine(stores, log, may_skip_records=is_usual)
                     continue
                 if step in (Step.SERVE, Step.BOOTSTRAP, Step.JOIN, Step.ASK):
                     member = await self._begin(resources, found, step)
@@ -128,7 +127,9 @@ class ConsensusEngine:
             contents = await force(resources, contents, machine, own_id)
             identity = Identity(own_id, machine.members.cluster_id)
             _remember(stores, identity, peers.incarnation)  # clears a mark of removal
-        if machine.conf_state.members() == (own_id,):
+        # If the records turn out to be damaged, a log that is still whole can rebuild them.
+        is_unverified = stores.saved_index is not None and stores.saved_index.loaded is machine.store
+        if machine.conf_state.members() == (own_id,) and (contents.start_index or not is_unverified):
             contents = await _truncate_applied(contents, machine, stores)
         self._consensus = _open_consensus(resources, own_id, contents, machine)
         member = await start_member(resources, self._consensus, machine)
@@ -281,9 +282,14 @@ def _remember(stores: Stores, identity: Identity, incarnation: int) -> None:
         write_identity(stores.data_dir.path, identity, incarnation)
 
 
-async def load_machine(stores: Stores, log: Logger) -> Machine:
-    is_small = stores.state.size().in_use <= min(stores.value_cache_bytes, _LOADED_BYTES_MAX)
-    machine = Machine(stores.state, stores.value_cache_bytes, load_values=is_small)
+async def load_machine(stores: Stores, log: Logger, *, may_skip_records: bool = False) -> Machine:
+    """`may_skip_records`: use the saved index, if there is one. Old records are then verified after the start."""
+    machine = Machine(
+        stores.state, stores.value_cache_bytes, load_values=stores.loads_values(stores.state.size().in_use)
+    )
+    if may_skip_records and stores.saved_index is not None and stores.checked is not None:
+        for _ in stores.saved_index.load(machine.store, stores.checked):
+            await trio.lowlevel.checkpoint()
     reported = 0
     for records in machine.load_slices():
         if records - reported >= _PROGRESS_RECORDS:

@@ -178,6 +178,25 @@ class CheckedState:
         while self._unread is not None:
             self._page(self._unread, _PASSING_RECORDS, has_values=False)
 
+    def first_pass(self) -> tuple[bytes, bytes] | None:
+        """The arguments of `skip_first_pass` for the next run; None if there are none. No write may be in progress."""
+        with self._lock:
+            if self._written is None or self._unread is not None or self.damage is not None:
+                return None
+            return self._written + self._records.layout(), self._records.stale_entries()
+
+    def skip_first_pass(self, fingerprint: bytes, stale_entries: bytes) -> bool:
+        """False if the state has changed since `first_pass`. Otherwise only reading all records shows a missing one."""
+
+        def skip() -> bool:
+            if self._written is None or self._unread != (0, 0) or fingerprint != self._written + self._records.layout():
+                return False
+            self._records.restore(stale_entries)
+            self._unread = None
+            return True
+
+        return self._exclusively(skip)
+
     # Writing.
 
     def commit(self, batch: WriteBatch) -> None:

@@ -34,6 +34,7 @@ from trimaran.runtime.base.jobs import StoreJobs
 from trimaran.runtime.base.system import SYSTEM
 from trimaran.runtime.base.worker import Arrivals, Worker
 from trimaran.runtime.storage.checked_state import CheckedState
+from trimaran.runtime.storage.saved_index import SavedIndex
 from trimaran.runtime.storage.spool import IncomingFile, Spool, SpooledSnapshot, WriteSnapshot, write_dump
 from trimaran.runtime.storage.wrappers import NO_WRAPPERS, Wrappers, open_wrappers
 
@@ -45,6 +46,7 @@ LOG_ADVICE: Final = (
 )
 #: The default value cache is the memory divided by this. The index, responses and the file cache need the rest.
 _MEMORY_PARTS: Final = 4
+_LOADED_BYTES_MAX = 64 * 1024 * 1024
 
 
 def leftover_data(directory: Path | str, backend: str) -> str:
@@ -100,6 +102,8 @@ class Stores(StoreJobs):
     openers: Openers | None = None
     #: The layer that verifies the state; None for a state in memory.
     checked: CheckedState | None = None
+    #: None for a state in memory.
+    saved_index: SavedIndex | None = None
     collectors: StoreCollectors = field(default_factory=StoreCollectors)
     _value_worker: Worker | None = field(default=None, init=False)
 
@@ -112,6 +116,10 @@ class Stores(StoreJobs):
         """Mark the state as damaged, so that no more snapshots are taken of it."""
         if self.checked is not None:
             self.checked.damage = self.checked.damage or error
+
+    def loads_values(self, state_bytes: int) -> bool:
+        """Whether a start loads the values. Those of a large state are cached when they are first read."""
+        return state_bytes <= min(self.value_cache_bytes, _LOADED_BYTES_MAX)
 
     @property
     def reads_on_thread(self) -> bool:
@@ -308,6 +316,7 @@ def open_stores(config: NodeConfig, plugins: Plugins, log: Logger | None = None,
     wrappers, collectors = open_wrappers(config, plugins, log), StoreCollectors()
     opened, openers = _open(config, plugins, wrappers, log or QuietLog(), collectors, to_serve=to_serve)
     arrivals, system = Arrivals(), SYSTEM.get()
+    checked = opened.state if isinstance(opened.state, CheckedState) else None
     return Stores(
         opened.log,
         opened.state,
@@ -320,7 +329,8 @@ def open_stores(config: NodeConfig, plugins: Plugins, log: Logger | None = None,
         wrappers=wrappers,
         openers=openers,
         collectors=collectors,
-        checked=opened.state if isinstance(opened.state, CheckedState) else None,
+        checked=checked,
+        saved_index=None if checked is None else SavedIndex(config.data_dir, wrappers, log or QuietLog()),
         value_cache_bytes=value_cache_limit(config, plugins),
     )
 

@@ -11,8 +11,8 @@ from trimaran.disk.scratch import scratch_file
 from trimaran.hooks.loader import PluginError, Plugins, make_options
 from trimaran.hooks.log import Logger, QuietLog
 from trimaran.hooks.order import SharedLog
-from trimaran.hooks.storage import LogStore, StateStore
-from trimaran.hooks.wrapper import Wrapper, WrapperOptions, WrapperPlugin
+from trimaran.hooks.storage import LogStore, StateStore, StorageError
+from trimaran.hooks.wrapper import SealingWrapper, Wrapper, WrapperOptions, WrapperPlugin
 from trimaran.runtime.base.config import NodeConfig
 
 T = TypeVar("T", LogStore, StateStore, SharedLog, BinaryIO)
@@ -26,6 +26,9 @@ class Wrappers:
         #: The wrappers without which the stored data cannot be read.
         self.formats = [plugin.name for plugin, _ in opened if plugin.changes_format]
         self.encrypts = any(plugin.may_encrypt for plugin, _ in opened)
+        concerned = [wrapper for plugin, wrapper in opened if plugin.changes_format or plugin.may_encrypt]
+        self._sealing = [wrapper for wrapper in concerned if isinstance(wrapper, SealingWrapper)]
+        self.can_seal_index = len(self._sealing) == len(concerned)
         #: The temporary files that may still be open, and their wrapped forms. Worker threads add to it.
         self._files: dict[BinaryIO, BinaryIO] = {}
 
@@ -40,6 +43,20 @@ class Wrappers:
 
     def shared_log(self, log: SharedLog) -> SharedLog:
         return _wrapped(log, [wrapper.wrap_shared_log for _, wrapper in self._opened])
+
+    def seal_index(self, data: bytes) -> bytes:
+        assert self.can_seal_index
+        for wrapper in self._sealing:
+            data = wrapper.seal_index(data)
+        return data
+
+    def unseal_index(self, sealed: bytes) -> bytes:
+        """Raises StorageError."""
+        if not self.can_seal_index:
+            raise StorageError("a wrapper cannot unseal an index")
+        for wrapper in reversed(self._sealing):
+            sealed = wrapper.unseal_index(sealed)
+        return sealed
 
     def temporary_file(self, directory: Path | None = None) -> BinaryIO:
         """A file without a name, so a crash leaves nothing behind."""

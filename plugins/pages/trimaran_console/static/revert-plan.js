@@ -80,7 +80,8 @@ function isLock(kv) {
   if (!kv?.lease) return false;
   const key = atob(kv.key);
   const isPermit = !kv.value && /\/\d{16,}$/.test(key);
-  return key.endsWith(`/${BigInt(kv.lease).toString(16)}`) || /\/claims\/\d{20}-[0-9a-f]{8}$/.test(key) || isPermit;
+  const isConsumer = /\/(claims\/\d{20}-[0-9a-f]{8}|\.idle\/[0-9a-f]{16}-[0-9a-f]+)$/.test(key);
+  return key.endsWith(`/${BigInt(kv.lease).toString(16)}`) || isConsumer || isPermit;
 }
 
 async function stepFor(wanted, current, { deletedOnly, withoutLease }, exists) {

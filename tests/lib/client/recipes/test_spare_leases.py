@@ -16,7 +16,7 @@ from trimaran import errors
 from trimaran_client import Client
 from trimaran_client.backend import CALL_METADATA, View
 from trimaran_client.locks import spare_leases
-from trimaran_client.queues import delivery
+from trimaran_client.queues import delivery, idle_line
 from trimaran_client.requests import reads_only
 
 pytestmark = pytest.mark.anyio
@@ -255,6 +255,7 @@ async def test_idle_consumer_that_has_lost_a_race_lets_others_go_first(end, monk
     waits = count(1)
     monkeypatch.setattr(delivery.Delivery, "_until_changed", add_job)
     monkeypatch.setattr(delivery.Delivery, "_pause", rival)
+    monkeypatch.setattr(idle_line, "WAKE_UPS_MAX", 100)  # lining up would write too
     async with client_of(end) as client:
         queue = Client(slow := Slow(client.backend)).work_queue("q")
         for _ in range(2):

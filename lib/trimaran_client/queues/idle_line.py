@@ -1,0 +1,111 @@
+"""The line of a work queue's idle consumers, in which only the first few watch the queue.
+
+A job wakes every consumer that watches. So a take that keeps waking in vain puts a key under `{name}/.idle/`. Behind
+the first few, it watches only the key before its own, and a job costs the same beside any number of consumers.
+
+The line is only a hint: it never keeps anyone from taking a job. Those at its front may be dead, frozen or cut off, so
+the others read the queue now and then too, less often the further back they are.
+Invariant: the first consumer in the line watches the queue.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from functools import partial
+from typing import Final
+
+import anyio
+
+from trimaran.api.errors import ApiError
+from trimaran_client.base_client import BaseClient
+from trimaran_client.detached import start_clean_up
+from trimaran_client.leasing import HeldLease
+from trimaran_client.locks.waiting import until_deleted
+from trimaran_client.log_relay import LOG
+from trimaran_client.outage import is_closed, is_outage
+from trimaran_client.queues.job_keys import QueueKeys
+from trimaran_client.requests import Get
+from trimaran_client.system import SYSTEM
+
+#: A take joins the line after it has woken this often. A lone consumer never does.
+WAKE_UPS_MAX = 3
+WATCHERS: Final = 3
+#: A consumer behind those reads the queue after about this long for each one ahead of it.
+READ_AFTER_S = 0.5
+#: Long, because renewals cost more the more consumers there are, and because a dead one's key blocks nobody.
+_TTL_S: Final = 60
+#: A take watches the queue for this long before it times out, so that it can still claim a waiting job.
+_LAST_S = 2.0
+
+
+class IdleLine:
+    """One for each WorkQueue object. Once the store has refused a key in the line, its takes always watch."""
+
+    def __init__(self, client: BaseClient, keys: QueueKeys) -> None:
+        self.client = client
+        self.prefix = keys.idle
+        self.is_refused = False
+
+
+class IdlePlace:
+    """The place of one take, which it has only while it waits. `leave` or `abandon` must follow."""
+
+    def __init__(self, line: IdleLine, deadline: float) -> None:
+        self.wake_ups = 0
+        self._line = line
+        self._client = line.client
+        self._rests_until = deadline - _LAST_S
+        self._lease: HeldLease | None = None
+        self._key = b""
+        self._is_at_front = False
+
+    @property
+    def is_in_line(self) -> bool:
+        return self._lease is not None
+
+    async def rest(self, revision: int) -> bool:
+        """Wait for a reason to read the queue again. Returns False at once if the take must watch the queue instead."""
+        if self.wake_ups < WAKE_UPS_MAX or self._is_at_front or self._line.is_refused:
+            return False
+        with anyio.CancelScope(deadline=self._rests_until):
+            try:
+                return anyio.current_time() < self._rests_until and await self._rest_in_line(revision)
+            except ApiError as error:
+                if is_outage(self._client.backend, error) or is_closed(self._client.backend, error):
+                    raise
+                LOG.info(
+                    "idle consumers cannot line up under %r, so every job wakes them: %s", self._line.prefix, error
+                )
+                self._line.is_refused = True
+                await self.leave()
+        return True
+
+    async def _rest_in_line(self, revision: int) -> bool:
+        if self._lease is None:
+            self._lease = await HeldLease(self._client.backend, _TTL_S, 0, revoke=True).__aenter__()
+            self._key = self._line.prefix + b"%016x-%x" % (revision, self._lease.id)
+            await self._client.put(self._key, b"", lease=self._lease.id)
+        ahead = await self._client.request(Get(self._line.prefix, self._key, limit=1, order="descend"))
+        # A key without a lease is no consumer's: an import may have brought it.
+        self._is_at_front = ahead.count < WATCHERS or not ahead.kvs[0].lease
+        if self._is_at_front:
+            return False
+        with anyio.move_on_after(READ_AFTER_S * ahead.count * SYSTEM.random.uniform(0.5, 1.5)):
+            await until_deleted(self._client, ahead.kvs[0], ahead.revision)
+        return True
+
+    async def leave(self) -> None:
+        """Call this before a claim, which may need the key's share of a quota."""
+        if end := self._take_lease():
+            with suppress(ApiError):  # the lease expires instead
+                await end()
+
+    def abandon(self) -> None:
+        """Leave in the background, because the take has timed out or was interrupted."""
+        if end := self._take_lease():
+            start_clean_up(self._client.backend, end)
+
+    def _take_lease(self) -> Callable[[], Awaitable[None]] | None:
+        lease, self._lease, self._is_at_front = self._lease, None, False
+        return None if lease is None else partial(lease.__aexit__, None, None, None)
