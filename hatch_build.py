@@ -178,7 +178,9 @@ HOT = (
     "trimaran_segments/format.py",
     "trimaran_segments/log.py",
     "trimaran_segments/tail.py",
+    "trimaran_snapshot/bolt.py",
     "trimaran_snapshot/bolt_writer.py",
+    "trimaran_snapshot/etcd_database.py",
     "trimaran_sqlite/rows.py",
 )
 #: Compiled too with TRIMARAN_COMPILE=all: the simulator, and what an embedded node's calls pass through.

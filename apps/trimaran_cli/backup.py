@@ -22,8 +22,8 @@ from trimaran_backup.recovery import RestoredPoint, restore_by_hand
 from trimaran_backup.urls import open_destination
 from trimaran_cli.ctl.grammar import CtlGroup
 from trimaran_cli.ctl.progress import counting
+from trimaran_cli.key_file_flag import key_file_flag
 from trimaran_cli.offline import OfflineCommand
-from trimaran_cli.snapshot_save import key_file_flag
 from trimaran_encrypted import Keyring
 from trimaran_support.journal import Point
 from trimaran_support.s3_url import BACKUP_NAME, S3Url

@@ -16,13 +16,14 @@ import trio
 
 from trimaran.hooks.storage import StorageError
 from trimaran_cipher.files import StreamEncoder
+from trimaran_cipher.keyring import Keyring
 from trimaran_cli.ctl.exits import Failed, bad_args
 from trimaran_cli.ctl.flags import Settings, command
 from trimaran_cli.ctl.grammar import flag
 from trimaran_cli.ctl.progress import counting
 from trimaran_cli.ctl.session import for_long_calls, run
 from trimaran_cli.interrupts import unwinding_on_signals
-from trimaran_cli.values import UserPath
+from trimaran_cli.key_file_flag import key_file_flag
 from trimaran_client.recipes.snapshot import (
     PlaintextRefused,
     SavedSnapshot,
@@ -32,7 +33,6 @@ from trimaran_client.recipes.snapshot import (
     stream_snapshot,
 )
 from trimaran_client.remote.connecting import RemoteClient
-from trimaran_encrypted import Keyring
 from trimaran_support.locations import expand_home, has_variable, path_mistake
 from trimaran_support.s3 import S3Store
 from trimaran_support.s3_url import SCHEME, S3Error, S3Url
@@ -40,13 +40,6 @@ from trimaran_support.temporary import temporary_folder
 
 #: The interval between updates of the progress display.
 _UPDATE_S = 0.1
-
-
-key_file_flag = click.option(
-    "--encryption-key-file",
-    type=UserPath(dir_okay=False, path_type=Path),
-    help="Key file with which the backup is encrypted; see `trimaran encryption`.",
-)
 
 
 class _Encoding(NamedTuple):

@@ -13,14 +13,14 @@ from __future__ import annotations
 from bisect import insort
 from typing import Final
 
+from trimaran.mvcc.drop_order import DropOrder
 from trimaran.mvcc.hash import HASHES_MAX
 from trimaran.mvcc.hash_blocks import CompactionHash
-from trimaran.mvcc.index import Position
 from trimaran.mvcc.store import Store
 
-#: A compaction in order reads this many more records for each unsaved one, so that it outruns a burst of writes.
+#: An urgent compaction removes this many more records for each unsaved one, so that it outruns a burst of writes.
 _RECORDS_PER_WRITE: Final = 4
-_PAGES_MAX: Final = 8
+_SLICES_MAX: Final = 8
 
 
 class Compaction:
@@ -50,9 +50,7 @@ class Compaction:
         self._store = store
         self._hash = work
         self._hashed: CompactionHash | None = None
-        self._keys: list[bytes] | None = None
-        #: Where reading in order continues; None after its end.
-        self._next: Position | None = (max(0, store.finished_compact_revision), 0)
+        self._order: DropOrder | None = None
 
     @classmethod
     def _scheduled(cls, store: Store) -> Compaction:
@@ -66,9 +64,6 @@ class Compaction:
             return True
         if self._hash is not None:
             self._step_hash(self._hash, records_max)
-        elif self._next is not None and self._store.compacts_in_order:
-            for _ in range(min(_PAGES_MAX, 1 + _RECORDS_PER_WRITE * len(self._store.pending) // records_max)):
-                self._step_in_order(records_max)
         else:
             self._step_drop(records_max)
         return self.done
@@ -80,46 +75,20 @@ class Compaction:
             self._hash = None
             self._hashed = work
 
-    def _step_in_order(self, records_max: int) -> None:
-        """Remove what the next records have replaced. `_step_drop` then finds the few that are left.
-
-        Neighbours are removed together, so a page of the store is written once instead of once for each of its keys,
-        and is free long before the compaction ends.
-        """
-        if self._next is None:
-            return
-        store = self._store
-        store.dropping_revision = max(store.dropping_revision, self.revision)
-        records, more = store.pending.page(self._next, records_max)
-        more = more and records[-1].main <= self.revision
-        self._next = (records[-1].main, records[-1].sub + 1) if more else None
-        reached = min(self.revision, records[-1].main + 1) if more else self.revision
-        positions: list[Position] = []
-        for key in dict.fromkeys(record.key for record in records):
-            positions += store.index.drop(key, reached, records_max)[0]
-        store.drop(positions)
-
     def _step_drop(self, records_max: int) -> None:
         store = self._store
-        if self._keys is None:
-            # Only keys with older records now are affected: later writes are above the revision.
-            self._keys = list(store.index.older)
+        if self._order is None:
+            self._order = DropOrder(store.index, store.finished_compact_revision, self.revision)
             store.dropping_revision = max(store.dropping_revision, self.revision)
-        positions: list[Position] = []
-        left = records_max
-        while self._keys and left > 0:
-            dropped, finished = store.index.drop(self._keys[-1], self.revision, left)
-            if finished:
-                self._keys.pop()
-            positions += dropped
-            left -= max(1, len(dropped))
-        store.drop(positions)
-        if not self._keys:
+        if store.compacts_urgently:
+            records_max = min(_SLICES_MAX * records_max, records_max + _RECORDS_PER_WRITE * len(store.pending))
+        store.drop(self._order.drop(records_max))
+        if self._order.is_done:
             self._finish()
 
     def _finish(self) -> None:
         self.done = True
-        self._keys = None
+        self._order = None
         self._store.finish_compaction(self.revision)
         if self._hashed is not None:
             insort(self._store.hashes, self._hashed.result, key=lambda kept: kept.revision)

@@ -41,8 +41,9 @@ class RecordHash:
         self._next = (0, 0)
         self._seen = SEED
         # The hash in case no key is visible at r; updated until a visible one is found.
+        # Without a compaction, the two are equal.
         self._unseen = SEED
-        self._sees = False
+        self._sees = compact_revision <= 0
 
     @property
     def value(self) -> int:

@@ -203,23 +203,27 @@ class KeyIndex:
 
     # -- compaction
 
-    def drop(self, key: bytes, revision: int, limit: int) -> tuple[list[Position], bool]:
-        """Remove up to `limit` of the key's oldest positions that a compaction at `revision` makes unreachable.
+    def oldest_droppable(self, key: bytes, revision: int) -> int:
+        """The main of the key's oldest record, if a compaction at `revision` makes that unreachable; otherwise 0."""
+        past = self.older.get(key)
+        return history.position(past, 0)[0] if past is not None and self._droppable(key, past, revision) else 0
+
+    def drop(self, key: bytes, revision: int, before: int, limit: int) -> list[Position]:
+        """Remove up to `limit` of the key's oldest positions below `before` that a compaction at `revision` makes unreachable.
 
         It keeps every record at the revision itself (a watch may start there), and the newest record below it unless
-        that is a tombstone. Returns True with the last positions. Between calls, reads of the key at the revision and
-        above do not change.
+        that is a tombstone. Between calls, reads of the key at the revision and above do not change.
         """
         past = self.older.get(key)
         if past is None:
-            return [], True
-        n = self._droppable(key, past, revision)
-        dropped = history.drop_first(past, min(n, limit))
+            return []
+        count = min(self._droppable(key, past, revision), history.count_until(past, before - 1), limit)
+        dropped = history.drop_first(past, count)
         if not past:
             del self.older[key]
             if key not in self.live:
                 self.ghosts.remove(key)
-        return dropped, n <= limit
+        return dropped
 
     def _droppable(self, key: bytes, past: bytearray, revision: int) -> int:
         below = history.count_until(past, revision - 1)

@@ -26,6 +26,8 @@ class OldVersions:
     def __init__(self) -> None:
         self._revision = self._count = self._bytes = self._stubs = 0
         self._marked_count = self._marked_bytes = 0
+        #: About how many the last compaction removes.
+        self.last_compacted = 0
         # The first mark has the totals of what is compacted.
         self._revision_marks = array("q", [0])
         self._count_marks = array("q", [0])
@@ -58,6 +60,7 @@ class OldVersions:
         if revision >= self._revision:
             self._mark()
         passed = max(0, bisect_right(self._revision_marks, revision) - 1)
+        self.last_compacted = self._count_marks[passed] - self._count_marks[0]
         for marks in (self._revision_marks, self._count_marks, self._byte_marks, self._stub_marks):
             del marks[:passed]
 

@@ -67,10 +67,14 @@ class RangeResult(NamedTuple):
 
 
 class RangeSlice(NamedTuple):
-    """Consecutive wire KeyValues or stubs, and the work that finding them took, in keys visited."""
+    """Consecutive wire KeyValues or stubs, and the work that finding them took, in keys visited.
+
+    `read` has the old versions that the next slice needs. The caller may fill it first, which is faster.
+    """
 
     kvs: list[bytes]
     cost: int
+    read: ValueRead | None = None
 
 
 class KeyValueHash(NamedTuple):
@@ -99,7 +103,7 @@ class Store:
         hashes: those of finished compactions, newest last (see compaction.py).
         hash_blocks: those of the latest compaction, if it has finished with a hash (see hash_blocks.py).
         unhashed_revision: a compaction at this revision computes no hash.
-        compacts_in_order: compactions remove the oldest records first, for which they read them.
+        compacts_urgently: compactions take larger steps during a burst of writes.
         on_compaction: called when one has been scheduled.
         on_commit: called with the records of each transaction, in the step in which they become visible.
         leased: lease by key after `load`; the owner takes it and sets it to an empty dict.
@@ -126,7 +130,7 @@ class Store:
         self.hashes: list[KeyValueHash] = []
         self.hash_blocks: list[HashBlock] = []
         self.unhashed_revision = -1
-        self.compacts_in_order = False
+        self.compacts_urgently = False
         self.on_compaction: Callable[[], None] | None = None
         self.on_commit: Callable[[list[Revision]], None] | None = None
         self.leased: dict[bytes, int] = {}
@@ -276,10 +280,7 @@ class Store:
         """
         found: list[bytes] = []
         for number, stub in enumerate(read.stubs):
-            wire = None if self.retired else read.wires[number]
-            if wire is None:
-                main, sub = read.positions[number]
-                wire = self.pending.wire(main, sub)
+            wire = self._wire_of(read, number)
             self.values.offer(stub, wire, may_evict=may_evict)
             found.append(wire)
             read.size_bytes += len(wire)
@@ -306,12 +307,15 @@ class Store:
                 found = self.finish_read(read, may_evict=may_evict)
                 for number, place in enumerate(places):
                     part[place - at] = found[number]
-                fitting = 1 + SLICE_BYTES // max([len(wire) for wire in found])
-                self._read_values = min(2 * self._read_values, fitting, _READ_VALUES_MAX)
+                self._adapt_reads(found)
             elif may_evict and self.values.has_stubs and self.peek(key := key_of(part[0])) is part[0]:
                 self.values.used(key)
             yield part
             at = end
+
+    def _adapt_reads(self, last_read: list[bytes]) -> None:
+        fitting = 1 + SLICE_BYTES // max([len(wire) for wire in last_read])
+        self._read_values = min(2 * self._read_values, fitting, _READ_VALUES_MAX)
 
     def _next_stubs(self, wires: list[bytes], at: int) -> tuple[list[int], int]:
         """The places of the stubs in the next part, and its end."""
@@ -507,16 +511,44 @@ class Store:
         """Read the older records among `found` from the view. A slice ends when it has read too many, or too much."""
         kvs: list[bytes] = []
         cost = 0
-        for seen in found:
+        read = ValueRead([], [])
+        old: list[bytes] = []
+        for place, seen in enumerate(found):
             if cost >= SLICE_KEYS:
                 yield RangeSlice(kvs, cost)
                 self._readable(revision, self.revision)
                 kvs, cost = [], 0
-            wire = self._fetch(seen)
+            if not isinstance(seen, tuple):
+                kvs.append(seen)
+                continue
+            if len(old) == len(read.positions):
+                read, old = ValueRead([], self._next_positions(found, place)), []
+                if len(read.positions) * _KEYS_PER_FETCH >= SLICE_KEYS:  # a shorter read is done within its slice
+                    yield RangeSlice([], 0, read)
+                    self._readable(revision, self.revision)
+            wire = self._wire_of(read, len(old))
             kvs.append(wire)
-            if wire is not seen:
-                cost += max(_KEYS_PER_FETCH, len(wire) * SLICE_KEYS // SLICE_BYTES)
+            old.append(wire)
+            cost += max(_KEYS_PER_FETCH, len(wire) * SLICE_KEYS // SLICE_BYTES)
+            if len(old) == len(read.positions):
+                self._adapt_reads(old)
         yield RangeSlice(kvs, max(cost, visited))
+
+    def _next_positions(self, found: list[bytes | Position], at: int) -> list[Position]:
+        """The old versions from `at` on that are read together."""
+        positions: list[Position] = []
+        while at < len(found) and len(positions) < self._read_values:
+            seen = found[at]
+            if isinstance(seen, tuple):
+                positions.append(seen)
+            at += 1
+        return positions
+
+    def _wire_of(self, read: ValueRead, number: int) -> bytes:
+        """Reads it now, unless another thread has. Raises StoreReplaced."""
+        wire = None if self.retired else read.wires[number]
+        main, sub = read.positions[number]
+        return self.pending.wire(main, sub) if wire is None else wire
 
     def count_slices(self, key: bytes, range_end: bytes, revision: int) -> Iterator[tuple[int, bool]]:
         """Count the keys of a range at a revision: yields parts of the sum, and whether more parts follow.

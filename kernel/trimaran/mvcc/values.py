@@ -66,7 +66,7 @@ def key_of(wire: bytes) -> bytes:
 
 
 class ValueRead:
-    """The values of stubs, which a reader is about to need. The caller may set `wires` first, without blocking.
+    """The values of stubs, or old versions, which a reader is about to need. The caller may set `wires` first, without blocking.
 
     The store itself reads any that is None, and sets `size_bytes`.
     """

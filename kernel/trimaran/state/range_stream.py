@@ -91,7 +91,9 @@ def _chunks(store: Store, request: RangeFields, chunk_bytes: int) -> Iterator[Ch
 
 def _slices(store: Store, request: RangeFields, revision: int) -> Iterator[list[bytes] | ValueRead]:
     for part in store.costed_slices(request.key, request.range_end, revision, request.limit):
-        if not part.kvs or (request.keys_only and not kv.sorts_by_value(request)):
+        if part.read is not None:
+            yield part.read
+        elif not part.kvs or (request.keys_only and not kv.sorts_by_value(request)):
             yield kv.projected(request, part.kvs)
         else:
             for each in store.with_values(part.kvs, revision, may_evict=False):

@@ -98,6 +98,9 @@ def _read(store: Store, request: RangeFields, message: LongMessage, pace: Pace) 
     runs: list[list[tuple[Any, bytes]]] = []
     sorts = kv.needs_sorting(request)
     for part in store.costed_slices(request.key, request.range_end, revision, read_limit):
+        if part.read is not None:
+            yield part.read
+            continue
         count += 0 if read_limit else len(part.kvs)
         wires = kv.filtered(request, part.kvs)
         if sorts:

@@ -77,7 +77,7 @@ class SpaceKeeper:
             self._file.change(Stage.GROWING)  # a later run without the setting must not drop what this one keeps
         if self._is_enabled:
             member.proposals.space = self
-            member.store.compacts_in_order = member.is_alone and member.config.is_embedded
+            member.store.compacts_urgently = member.is_alone and member.config.is_embedded
             member.timers.call_after(0.0, self._tick)
             self._report_positions()
 
@@ -271,7 +271,7 @@ class SpaceKeeper:
         member = self._member
         self._warn()
         if member.is_alone:
-            member.store.compacts_in_order = True
+            member.store.compacts_urgently = True
             member.store.unhashed_revision = revision  # there is no other member to compare the hash with
             outcome = yield from compact(member, revision)
         else:

@@ -1,6 +1,7 @@
 """The store's totals of old versions, compared with what compactions remove."""
 
 import random
+from itertools import accumulate
 
 import pytest
 
@@ -34,11 +35,15 @@ def test_limit_in_bytes_keeps_many_small_versions_after_a_few_large_ones():
     assert old.count == 101
 
 
-def test_compaction_in_order_removes_the_oldest_records_first():
-    store = new_store()
-    for number in range(200):
-        apply(store, put(b"%d" % (number % 10)))
+@pytest.mark.parametrize("keys", [1, 10, 3_000])
+def test_compaction_removes_neighbours_together_and_the_oldest_first(keys):
+    store, chance = new_store(), random.Random(keys)
+    for _ in range(6_000):
+        apply(store, put(b"%d" % chance.randrange(keys)))
     flush(store)
-    store.compacts_in_order = True
-    Compaction(store, 190, hashed=False).step(50)
-    assert sorted(store.batch.dropped) == [(revision, 0) for revision in range(2, 43)]
+    compaction = Compaction(store, store.revision, hashed=False)
+    while not compaction.step(50):
+        pass
+    mains = [main for main, _ in store.batch.dropped]
+    assert len(mains) == 6_000 - len(store.index.live)
+    assert max(highest - main for highest, main in zip(accumulate(mains, max), mains, strict=True)) < 500

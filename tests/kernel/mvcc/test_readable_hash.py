@@ -35,7 +35,7 @@ def test_hash_covers_every_remaining_record_at_any_stage_of_a_compaction(seed):
     compaction, committer = Compaction(store, compacted), Committer(store)
     while compaction is not None and not compaction.done:
         assert readable_hash(store, revision) == expected
-        store.compacts_in_order = seed >= 40
+        store.compacts_urgently = seed >= 40
         compaction.step(2)
         committer.step(rng)
         if rng.random() < 0.05:

@@ -255,7 +255,7 @@ def test_every_revision_reads_as_the_model_whatever_is_flushed(history: list[lis
 
 @settings(max_examples=30, deadline=None)
 @given(st.lists(OPS, min_size=1, max_size=10), st.booleans())
-def test_compaction_at_every_revision_leaves_what_the_model_keeps(history: list[list[Op]], in_order: bool) -> None:
+def test_compaction_at_every_revision_leaves_what_the_model_keeps(history: list[list[Op]], is_urgent: bool) -> None:
     """key_index.go compact; a tombstone at the compaction revision stays (etcd 18089, 19179)."""
     revisions = Model()
     for ops in history:
@@ -266,7 +266,7 @@ def test_compaction_at_every_revision_leaves_what_the_model_keeps(history: list[
             apply(store, *ops)
             model.apply(ops)
         flush(store)
-        store.compacts_in_order = in_order
+        store.compacts_urgently = is_urgent
         compaction = Compaction(store, revision)
         model.compact_revision = revision
         while not compaction.step(2):
@@ -288,7 +288,7 @@ def test_random_history_with_compactions_and_restarts_matches_the_model(seed: in
     committer = Committer(store)
     compactions: list[Compaction] = []
     for _ in range(250):
-        store.compacts_in_order = seed >= 12
+        store.compacts_urgently = seed >= 12
         choice = rng.random()
         if choice < 0.6:
             ops = random_ops(rng)

@@ -1,0 +1,61 @@
+"""The order in which a compaction removes records: roughly that of their positions, without reading any.
+
+A store keeps records by position. Removing neighbours together writes each of its pages once, instead of once for each
+of its records, and frees pages long before the compaction ends. So the keys are sorted into *stages* by the oldest
+record that they lose. A stage covers a range of revisions, and passes a key on to a later one if it has more to lose.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from trimaran.mvcc.index import KeyIndex, Position
+
+#: The average number of old versions in a stage.
+_STAGE_RECORDS: Final = 256
+#: Finding the stages of this many keys takes as long as removing one record.
+_KEYS_PER_RECORD: Final = 4
+
+
+class DropOrder:
+    """For a compaction at `revision`, after one that has finished at `previous`."""
+
+    def __init__(self, index: KeyIndex, previous: int, revision: int) -> None:
+        self._index = index
+        self._revision = revision
+        self._first = max(0, previous)
+        # Only keys with older records now are affected: later writes are above the revision.
+        self._unsorted = list(index.older)
+        count = 1 + max(index.old_versions.last_compacted, len(self._unsorted)) // _STAGE_RECORDS
+        self._width = 1 + (revision - self._first) // count
+        self._stages: list[list[bytes]] = [[] for _ in range(count)]
+        self._at = 0
+
+    @property
+    def is_done(self) -> bool:
+        return self._at == len(self._stages)
+
+    def drop(self, records_max: int) -> list[Position]:
+        """Do the work of removing about that many records from the index. Returns their positions."""
+        left = records_max
+        while self._unsorted and left > 0:
+            for _ in range(min(_KEYS_PER_RECORD, len(self._unsorted))):
+                self._assign(self._unsorted.pop())
+            left -= 1
+        positions: list[Position] = []
+        while not self._unsorted and not self.is_done and left > 0:
+            keys = self._stages[self._at]
+            if keys:
+                key = keys.pop()
+                dropped = self._index.drop(key, self._revision, self._first + (self._at + 1) * self._width, left)
+                self._assign(key)
+                positions += dropped
+                left -= max(1, len(dropped))
+            else:
+                self._at += 1
+        return positions
+
+    def _assign(self, key: bytes) -> None:
+        main = self._index.oldest_droppable(key, self._revision)
+        if main:
+            self._stages[max(self._at, (main - self._first) // self._width)].append(key)
