@@ -75,6 +75,12 @@ def is_default_order(request: RangeFields) -> bool:
     return order == _UNSORTED or (order == _ASCENDING and request.sort_target == _BY_KEY)
 
 
+def wants_last_keys(request: RangeFields) -> bool:
+    """Whether it asks only for a limited number of the highest keys in its range."""
+    is_reversed = not is_default_order(request) and request.sort_target == _BY_KEY
+    return is_reversed and request.limit > 0 and bool(request.range_end) and not has_revision_filters(request)
+
+
 def has_revision_filters(request: RangeFields) -> bool:
     return bool(
         request.min_mod_revision

@@ -400,6 +400,14 @@ class Store:
         first, last = self.index.bounds(key, None if range_end == b"\0" else range_end)
         return last - first
 
+    def start_of_last(self, key: bytes, range_end: bytes, revision: int, count: int) -> bytes:
+        """A key from which a range with an end still has its last `count` keys. O(log n), but `key` for an older revision."""
+        if not self._is_live(revision):
+            return key
+        first, last = self.index.bounds(key, None if range_end == b"\0" else range_end)
+        start: bytes = self.index.keys[last - count] if last - count > first else key
+        return start
+
     def check_readable(self, revision: int) -> None:
         """Raises CompactedRevision or FutureRevision."""
         self._readable(revision, self.revision)

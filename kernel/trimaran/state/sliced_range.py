@@ -14,7 +14,7 @@ from typing import Any, Final, TypeAlias
 
 from trimaran.api.errors import Compacted, FutureRev, StatusCode, StatusError
 from trimaran.api.long_message import LongMessage
-from trimaran.api.range import RangeFields
+from trimaran.api.range import RangeFields, wants_last_keys
 from trimaran.mvcc.errors import CompactedRevision, FutureRevision
 from trimaran.mvcc.pace import Pace as Pace
 from trimaran.mvcc.pending import SLICE_BYTES
@@ -88,8 +88,12 @@ def count_keys(store: Store, request: RangeFields, revision: int) -> Generator[N
 def _read(store: Store, request: RangeFields, message: LongMessage, pace: Pace) -> Generator[Pause, None, None]:
     revision = request.revision if request.revision > 0 else store.revision
     read_limit = kv.read_limit(request)
+    start = request.key
+    if wants_last_keys(request):  # one more than the limit shows whether there are more
+        start = store.start_of_last(request.key, request.range_end, revision, request.limit + 1)
+    is_partial = read_limit > 0 or start != request.key
     count = 0
-    if read_limit or request.count_only:  # otherwise every key is read, and counted then
+    if is_partial or request.count_only:  # otherwise every key is read, and counted then
         count = yield from count_keys(store, request, revision)
     if request.count_only:
         message.add(kv.last_fields(False, count))
@@ -97,11 +101,11 @@ def _read(store: Store, request: RangeFields, message: LongMessage, pace: Pace) 
     page = _Page(request)
     runs: list[list[tuple[Any, bytes]]] = []
     sorts = kv.needs_sorting(request)
-    for part in store.costed_slices(request.key, request.range_end, revision, read_limit):
+    for part in store.costed_slices(start, request.range_end, revision, read_limit):
         if part.read is not None:
             yield part.read
             continue
-        count += 0 if read_limit else len(part.kvs)
+        count += 0 if is_partial else len(part.kvs)
         wires = kv.filtered(request, part.kvs)
         if sorts:
             if kv.sorts_by_value(request):

@@ -2,7 +2,7 @@
 
 Built on claims (claim.py), with the keys `{name}/{unique}`. A waiter proceeds once fewer than `limit` keys are older
 than its own. That needs one of the `limit` keys just before it to go, so a release makes at most `limit` waiters read.
-In a long queue with a small limit, a waiter watches only those keys, so that a release is not sent to all the others.
+It watches only the range of those keys. Their names follow the clock, so a release is sent to few others.
 
 Invariant: an attempt that does not get a permit leaves no key.
 """
@@ -13,7 +13,6 @@ from contextlib import AbstractAsyncContextManager, AsyncExitStack, suppress
 from datetime import timedelta
 from functools import partial
 from types import TracebackType
-from typing import Final
 
 from trimaran_client.backend import Backend
 from trimaran_client.durations import seconds
@@ -23,15 +22,12 @@ from trimaran_client.locks.claim_request import enter_unique
 from trimaran_client.locks.deadline import responding_within, wait_end, waiting_until
 from trimaran_client.locks.mutex import LockLost
 from trimaran_client.locks.session import BaseSession
-from trimaran_client.locks.waiting import read_again, until_one_deleted, warn_of_ordinary_key
+from trimaran_client.locks.waiting import read_again, warn_of_ordinary_key
 from trimaran_client.named import Named
 from trimaran_client.requests import Get, KeyLike, encode_key, prefix_bounds
 from trimaran_client.timeouts import WaitOver, shared_deadline
 from trimaran_client.values import RangePage, WatchCompacted
 from trimaran_client.watching import outlasting
-
-#: The most keys that a waiter watches one by one. A member limits the watches of all its clients.
-_WATCHES_MAX: Final = 16
 
 
 class Permit(Named):
@@ -100,16 +96,9 @@ class Permit(Named):
                 await self._until_one_leaves(claim, earlier)
 
     async def _until_one_leaves(self, claim: Claim, earlier: RangePage) -> None:
-        # A release costs an event for each waiter that watches the name, or new watches for those that it wakes.
-        is_long = self._limit <= _WATCHES_MAX and earlier.count > self._limit**2
-        if not (is_long and await until_one_deleted(claim.session.client, earlier)):
-            await self._watch_all_keys(claim, earlier)  # a lasting failure is raised here
-
-    async def _watch_all_keys(self, claim: Claim, earlier: RangePage) -> None:
-        """Wait until one of `earlier` is deleted, with one watch for the whole name."""
         keys = {kv.key for kv in earlier}
-        deletions = claim.session.client.watch_prefix(
-            self._name + b"/", start_revision=earlier.revision + 1, puts=False
+        deletions = claim.session.client.watch_range(
+            min(keys), max(keys) + b"\0", start_revision=earlier.revision + 1, puts=False
         )
         with suppress(WatchCompacted):  # the caller reads the keys again
             async with outlasting(deletions):

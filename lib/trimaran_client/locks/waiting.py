@@ -17,14 +17,11 @@ from math import inf
 
 import anyio
 
-from trimaran.api.errors import ApiError
 from trimaran_client.base_client import BaseClient
-from trimaran_client.lifetime import NotOpen
 from trimaran_client.locks.deadline import is_claim, waiting_until
 from trimaran_client.log_relay import LOG
 from trimaran_client.outage import retry_during_outage
 from trimaran_client.requests import Get, SortBy, fresh, prefix_bounds
-from trimaran_client.tasks import Tasks
 from trimaran_client.values import KeyValue, RangePage, StoreReplaced, WatchCompacted
 from trimaran_client.watching import outlasting
 
@@ -52,33 +49,6 @@ async def until_deleted(client: BaseClient, kv: KeyValue, revision: int, ends_at
                 if not page.kvs or page.kvs[0].create_revision != kv.create_revision:
                     return True
                 revision = page.revision
-
-
-async def until_one_deleted(client: BaseClient, page: RangePage) -> bool:
-    """Wait until a key of the page is deleted, with a watch for each.
-
-    Also returns after a compaction or a restore, so that the caller reads the keys again. Returns False if a watch has failed
-    for another reason, as when the member has too many.
-    """
-    ended = anyio.Event()
-    outdated: list[KeyValue] = []
-
-    async def watch(kv: KeyValue) -> None:
-        try:
-            with suppress(ApiError, NotOpen):
-                with suppress(WatchCompacted):
-                    deletions = client.watch(kv.key, start_revision=page.revision + 1, puts=False)
-                    async with outlasting(deletions):
-                        await anext(deletions)
-                outdated.append(kv)
-        finally:
-            ended.set()
-
-    async with Tasks() as tasks:
-        for kv in page:
-            tasks.start_soon(watch, kv)
-        await ended.wait()
-    return bool(outdated)
 
 
 def warn_of_ordinary_key(earlier: RangePage, prefix: bytes, ends_at: float) -> bool:

@@ -1,12 +1,12 @@
 """Queues of values, and work queues.
 
 oldest.py          finds the oldest value of a plain queue
+idle_line.py       keeps most idle consumers from waking
 queued_values.py   takes the first value of a queue, or puts it back
 queue.py           a queue
 priority_queue.py  a queue with priorities
 job_keys.py        where a work queue keeps its jobs
 job.py             a job that a consumer holds
-idle_line.py       keeps most idle consumers from waking
 delivery.py        waits for the next job, and claims it
 consumer.py        passes each job to a function
 work_queue.py      delivers each job at least once

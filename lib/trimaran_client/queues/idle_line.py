@@ -1,6 +1,6 @@
-"""The line of a work queue's idle consumers, in which only the first few watch the queue.
+"""The line of a queue's idle consumers, in which only the first few watch the queue.
 
-A job wakes every consumer that watches. So a take that keeps waking in vain puts a key under `{name}/.idle/`. Behind
+A job wakes every consumer that watches. So a take that keeps waking in vain puts a key in the line. Behind
 the first few, it watches only the key before its own, and a job costs the same beside any number of consumers.
 
 The line is only a hint: it never keeps anyone from taking a job. Those at its front may be dead, frozen or cut off, so
@@ -24,7 +24,6 @@ from trimaran_client.leasing import HeldLease
 from trimaran_client.locks.waiting import until_deleted
 from trimaran_client.log_relay import LOG
 from trimaran_client.outage import is_closed, is_outage
-from trimaran_client.queues.job_keys import QueueKeys
 from trimaran_client.requests import Get
 from trimaran_client.system import SYSTEM
 
@@ -40,11 +39,11 @@ _LAST_S = 2.0
 
 
 class IdleLine:
-    """One for each WorkQueue object. Once the store has refused a key in the line, its takes always watch."""
+    """One for each queue object. Once the store has refused a key in the line, its takes always watch."""
 
-    def __init__(self, client: BaseClient, keys: QueueKeys) -> None:
+    def __init__(self, client: BaseClient, prefix: bytes) -> None:
         self.client = client
-        self.prefix = keys.idle
+        self.prefix = prefix
         self.is_refused = False
 
 

@@ -12,16 +12,22 @@ from __future__ import annotations
 import re
 from datetime import timedelta
 
+import anyio
+
+from trimaran.backoff import Backoff
 from trimaran_client.base_client import BaseClient
 from trimaran_client.durations import seconds
 from trimaran_client.kinds import check_async
 from trimaran_client.named import Named
 from trimaran_client.queues.queued_values import QueuedValues
 from trimaran_client.requests import Get, Key, KeyLike, Put, encode_key, prefix_bounds
+from trimaran_client.system import SYSTEM
 from trimaran_client.timeouts import one_call
 
 #: Go's priorities are uint16, and their keys have five digits.
 PRIORITY_MAX = 2**16 - 1
+#: The first and the longest pause after another producer was faster. Without one, all would collide again each time.
+_CONFLICT_PAUSES_S = (0.002, 0.5)
 #: What follows the name in a key from `enqueue`. The number has a mark if the value was put back.
 _ENQUEUED = re.compile(rb"\d{5}/\+?\d{16,}")
 
@@ -50,6 +56,7 @@ class PriorityQueue(Named):
         start, end = prefix_bounds(prefix + b"/")
         last = Get(start, end, limit=1, order="descend", keys_only=True)
         with one_call(self._client.backend, "enqueue"):
+            backoff = Backoff(*_CONFLICT_PAUSES_S, SYSTEM.random)
             while True:
                 page = await self._client.request(last)
                 number = int(page.kvs[0].key.rpartition(b"/")[2]) + 1 if page.kvs else 0
@@ -58,6 +65,7 @@ class PriorityQueue(Named):
                 unused = [Key(base).mod_revision < page.revision + 1, Key(key).missing]
                 if await self._client.txn(compare=unused, success=[Put(base), Put(key, value)]):
                     return key
+                await anyio.sleep(backoff.next_wait())
 
     async def dequeue(self, *, timeout_s: float | timedelta | None = None) -> bytes:
         """Take the value with the lowest priority number; waits for one if the queue is empty.

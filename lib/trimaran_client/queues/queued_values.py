@@ -20,6 +20,7 @@ from trimaran_client.locks.deadline import responding_within, wait_end
 from trimaran_client.locks.waiting import read_again, until_put_under
 from trimaran_client.log_relay import LOG
 from trimaran_client.outage import RETRY_S, is_inconclusive, until_known
+from trimaran_client.queues.idle_line import IdleLine, IdlePlace
 from trimaran_client.queues.oldest import Read, read_oldest
 from trimaran_client.requests import Compare, Delete, Get, Key, Put, SortBy, prefix_bounds
 from trimaran_client.timeouts import GRACE_S, CallTimeout, WaitOver, left_s, one_call
@@ -46,19 +47,24 @@ class QueuedValues:
         self._prefix = prefix
         self._layout = layout
         self._first = Get(*prefix_bounds(prefix), limit=1, sort_by=by)
+        # Not under the prefix, where Go's consumers would take its keys for values.
+        self._idle_line = IdleLine(client, b"__" + prefix + b".idle/")
 
     async def take(self, timeout_s: float | None) -> KeyValue:
         """See `Queue.dequeue`."""
         name, is_deleting = self._prefix.decode(errors="backslashreplace"), False
+        ends_at = wait_end(timeout_s)
+        place = IdlePlace(self._idle_line, ends_at)
         try:
             with (
                 responding_within(self._client.backend, timeout_s, f"nothing was taken from {name}"),
                 suppress(WaitOver),
             ):
-                ends_at, page = wait_end(timeout_s), await self._read_first(self._client.request)
+                page = await self._read_first(self._client.request)
                 while True:
                     if page.kvs:
                         self._check_own(page.kvs[0].key)
+                        await place.leave()
                         is_deleting = True
                         if await self._delete(page.kvs[0]):
                             undo_if_missed(partial(self.put_back, page.kvs[0]))
@@ -66,13 +72,16 @@ class QueuedValues:
                         is_deleting = False
                         if timeout_s is not None and left_s() <= GRACE_S:  # other consumers took every value so far
                             break
-                    else:
+                    elif not await place.rest(page.revision):
                         await until_put_under(self._client, self._prefix, page.revision + 1, ends_at)
+                        place.wake_ups += 1
                     page = await self._read_first(partial(read_again, self._client))
         except CallTimeout as error:
             if is_deleting or timeout_s is None:
                 raise
             raise _QueueUnread(error.text) from error
+        finally:
+            place.abandon()
         raise QueueEmpty(f"nothing was added to {name} within {timeout_s:g} s")
 
     def _check_own(self, key: bytes) -> None:

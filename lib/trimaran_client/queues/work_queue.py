@@ -73,7 +73,7 @@ class WorkQueue(Named):
         self._keys = QueueKeys(encode_key(name))
         self._ttl_s, self._stop_timeout_s = ttl_s, checked_stop_timeout(stop_timeout_s)
         self._pauses_s: list[float] = []
-        self._idle_line = IdleLine(client, self._keys)
+        self._idle_line = IdleLine(client, self._keys.idle)
         self._policy = RetryPolicy.of(ttl_s, seconds(retry_delay_s), seconds(retry_delay_max_s), attempts_max)
 
     def _shown_name(self) -> bytes:

@@ -15,7 +15,7 @@ from trimaran.api.expiring_put import EXPIRING_PUT
 from trimaran.api.long_message import LongMessage
 from trimaran.api.messages import CompactionRequest, DeleteRangeRequest
 from trimaran.api.put import PutFields
-from trimaran.api.range import RangeFields, has_revision_filters, is_default_order
+from trimaran.api.range import RangeFields, has_revision_filters, is_default_order, wants_last_keys
 from trimaran.api.transaction import TxnFields, is_readonly, is_serializable
 from trimaran.api.wire import field_bytes, mod_revision
 from trimaran.member.base.steps import Steps
@@ -137,7 +137,8 @@ class KvService:
 
     def _is_long(self, request: RangeFields) -> bool:
         """Whether the read may need more than one slice, estimated from the number of keys. O(log n)."""
-        limited = is_default_order(request) and not has_revision_filters(request) and request.revision <= 0
+        is_in_order = is_default_order(request) or wants_last_keys(request)
+        limited = is_in_order and not has_revision_filters(request) and request.revision <= 0
         return not (limited and 0 < request.limit <= SLICE_KEYS) and exceeds_slice(self._member.store, request)
 
     def _reply_sliced(self, call: ServedCall, read: Callable[[], Slices], *, long: bool) -> None:

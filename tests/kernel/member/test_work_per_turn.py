@@ -147,6 +147,14 @@ def test_read_that_turns_out_long_holds_nothing_while_it_waits():
     assert read_before_waiting > 0
 
 
+@pytest.mark.parametrize("limit", [1, 10])
+def test_last_keys_of_a_long_range_need_no_further_turn(limit):
+    loaded = Loaded(*MANY_SMALL)
+    call = loaded.begin(KV + "Range", R(**ALL, limit=limit, sort_order="DESCEND"))
+    assert [kv.key for kv in call.answer.kvs] == [b"k%06d" % (loaded.keys - 1 - back) for back in range(limit)]
+    assert (call.answer.count, call.answer.more) == (loaded.keys, True)
+
+
 def test_observer_sees_a_list_that_is_sent_in_parts():
     loaded = Loaded(*FEW_LARGE)
     port = install(loaded, "rbac")

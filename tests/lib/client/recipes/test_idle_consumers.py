@@ -1,4 +1,4 @@
-"""A work queue with many idle consumers: few of them watch it, and no job waits for those."""
+"""A queue with many idle consumers: few of them watch it, and no job waits for those."""
 
 from contextlib import AsyncExitStack, asynccontextmanager
 
@@ -150,3 +150,22 @@ async def test_take_that_times_out_leaves_the_line(end, lining_up_at_once, monke
         with pytest.raises(QueueEmpty):
             await client.work_queue("q").take(timeout_s=0.5).__aenter__()
         await until_keys(client, "q/.idle/", WATCHERS)
+
+
+@pytest.mark.parametrize("has_priorities", [False, True])
+async def test_values_reach_every_dequeue_in_the_line(end, lining_up_at_once, has_priorities):
+    async def dequeue():
+        taken.append(await queue.dequeue())
+
+    async with clients(end, 1) as (whole,):
+        client, taken = whole.namespace(end.key()), []
+        queue = client.priority_queue("q") if has_priorities else client.queue("q")
+        async with anyio.create_task_group() as tasks:
+            for _ in range(8):
+                tasks.start_soon(dequeue)
+            await until_keys(client, "__q/.idle/", 8)
+            assert not await client.get_prefix("q")  # Go's consumers would take such a key
+            for number in range(8):
+                tasks.start_soon(queue.enqueue, b"%d" % number, *[1] * has_priorities)
+        assert sorted(map(int, taken)) == list(range(8))
+        assert not await client.get_prefix("__q/.idle/")

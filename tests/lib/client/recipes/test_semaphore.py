@@ -5,11 +5,8 @@ import pytest
 
 from tests.lib.client.recipes.several import clients, keys, until_keys
 from trimaran import Delete
-from trimaran.api.errors import RequestTooManyRequests
 from trimaran.recipes import LockLost
 from trimaran_client.base_client import BaseClient
-from trimaran_client.locks.waiting import until_one_deleted
-from trimaran_client.values import StoreReplaced
 
 pytestmark = pytest.mark.anyio
 
@@ -38,43 +35,29 @@ async def test_waiters_are_admitted_in_order_whichever_holder_leaves(end):
     assert admitted == [0, 1, 2, 3, 4]
 
 
-@pytest.mark.parametrize(("leaving", "is_refused"), [(0, False), (1, False), (0, True)])
-async def test_waiter_in_a_long_queue_watches_only_the_keys_before_its_own(end, leaving, is_refused, monkeypatch):
-    """If those watches are refused, it watches the name instead."""
-    name = end.key("s")
+@pytest.mark.parametrize("limit", [2, 20])
+@pytest.mark.parametrize("leaving", [0, -1], ids=["first", "last"])
+async def test_waiter_in_a_long_queue_watches_only_the_keys_just_before_it(end, monkeypatch, limit, leaving):
+    name, real = end.key("s"), BaseClient.watch_range
     sent, watched = anyio.create_memory_object_stream(10)
 
-    def watch(client, key, real=BaseClient.watch, **options):
-        if key in ahead:
-            sent.send_nowait(key)
-            if is_refused:
-                raise RequestTooManyRequests
-        return real(client, key, **options)
+    def watch_range(client, start, stop, **options):
+        sent.send_nowait((start, stop))
+        return real(client, start, stop, **options)
 
     async def leave(client):
-        assert {await watched.receive(), await watched.receive()} == set(ahead[-2:])
-        await client.txn(success=[Delete(key) for key in (*ahead[:-2], ahead[-1 - leaving])])
+        assert await watched.receive() == (ahead[-limit], ahead[-1] + b"\0")
+        await client.txn(success=[Delete(key) for key in (*ahead[:-limit], ahead[-limit:][leaving])])
 
     with sent, watched:
         async with clients(end) as [client, other], anyio.create_task_group() as tasks:
-            for number in range(5):
-                await other.put(f"{name}/{number}", b"")
+            for number in range(limit + 3):
+                await other.put(f"{name}/{number:02}", b"")
             ahead = await keys(other, name)
-            monkeypatch.setattr(BaseClient, "watch", watch)
+            monkeypatch.setattr(BaseClient, "watch_range", watch_range)
             tasks.start_soon(leave, other)
-            async with client.semaphore(name, 2):
-                assert len(await keys(other, name)) == 2
-
-
-async def test_waiter_reads_again_after_a_restore_instead_of_watching_from_the_old_revision(end, monkeypatch):
-    def replaced(*_, **__):
-        raise StoreReplaced.__new__(StoreReplaced)
-
-    async with clients(end, 1) as [client]:
-        await client.put(key := end.key("s/0"), b"")
-        page = await client.get_prefix(key)
-        monkeypatch.setattr(BaseClient, "watch", replaced)
-        assert await until_one_deleted(client, page)
+            async with client.semaphore(name, limit):
+                assert len(await keys(other, name)) == limit
 
 
 async def test_attempt_that_fails_leaves_no_key(end):
