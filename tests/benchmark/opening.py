@@ -1,4 +1,4 @@
-"""`python -m tests.benchmark.opening`: the CPU time of opening a default embedded store after millions of writes."""
+"""`python -m tests.benchmark.opening`: the CPU time of opening a default embedded store that has millions of old versions."""
 
 import statistics
 import subprocess
@@ -16,22 +16,29 @@ OPEN = "import sys, time, trimaran\nwith trimaran.open_node_blocking(data_dir=sy
 
 
 async def write(folder, count):
-    async def rewrite(key):
+    puts = [trimaran.Put(f"keys/{number}", bytes(100)) for number in range(KEYS)]
+    async with trimaran.open_node(data_dir=folder) as node:
         for _ in range(count // KEYS):
-            await node.put(key, bytes(100))
+            await node.txn(success=puts)
 
-    async with trimaran.open_node(data_dir=folder) as node, trio.open_nursery() as nursery:
-        for number in range(KEYS):
-            nursery.start_soon(rewrite, f"keys/{number}")
+
+def opening_s(folder, *, with_index):
+    if not with_index:
+        Path(folder, "trimaran.index").unlink(missing_ok=True)
+    return float(subprocess.check_output([sys.executable, "-c", OPEN, folder]))
 
 
 def main():
     with tempfile.TemporaryDirectory() as folder:
-        for millions in range(5):
+        for millions in range(3):
             trio.run(write, folder, 1_000_000 if millions else KEYS)
-            times_s = [float(subprocess.check_output([sys.executable, "-c", OPEN, folder])) for _ in range(3)]
-            size_mb = sum(each.stat().st_size for each in Path(folder).rglob("*")) / 1e6
-            click.echo(f"{millions} million writes: {statistics.median(times_s):.1f} s, {size_mb:.0f} MB")
+            saved_s, rebuilt_s = (
+                statistics.median(opening_s(folder, with_index=with_index) for _ in range(5))
+                for with_index in (True, False)
+            )
+            click.echo(
+                f"{millions} million old versions: {saved_s:.2f} s with the saved index, {rebuilt_s:.2f} s without"
+            )
 
 
 if __name__ == "__main__":

@@ -32,6 +32,7 @@ def test_three_replicas_check_access_and_replicate_without_any_other_package(tmp
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=120, check=False)
     assert done.returncode == 0, done.stderr
     assert done.stdout.splitlines() == ["root: OK", "eve: etcdserver: permission denied", "b'hello'"]
+    assert done.stdout in (REPOSITORY / "docs/design.md").read_text()
 
 
 @pytest.mark.parametrize(

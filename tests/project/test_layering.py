@@ -78,6 +78,7 @@ INSIDERS = {
     "trimaran_tools.fill_log": _FORMATS,
     "trimaran_tools.restore": _FORMATS,
     "trimaran_tools.revision_bump": _FORMATS,
+    "trimaran_cli.ctl.defrag": _FORMATS,
     "trimaran_cli.salvage": _FORMATS,
     "trimaran_tools.snapshot_file": _FORMATS,
     "trimaran_tools.state_digest": _FORMATS,

@@ -32,7 +32,9 @@ WAKE_UPS_MAX = 3
 WATCHERS: Final = 3
 #: A consumer behind those reads the queue after about this long for each one ahead of it.
 READ_AFTER_S = 0.5
-#: Long, because renewals cost more the more consumers there are, and because a dead one's key blocks nobody.
+#: Those further back count as this far back, because all that are ahead may have died with one process.
+_AHEAD_MAX: Final = 10
+#: Long, because renewals cost more the more consumers there are.
 _TTL_S: Final = 60
 #: A take watches the queue for this long before it times out, so that it can still claim a waiting job.
 _LAST_S = 2.0
@@ -64,15 +66,18 @@ class IdlePlace:
         return self._lease is not None
 
     async def rest(self, revision: int) -> bool:
-        """Wait for a reason to read the queue again. Returns False at once if the take must watch the queue instead."""
+        """Wait for a reason to read the queue again. Returns False if the take must watch the queue instead."""
         if self.wake_ups < WAKE_UPS_MAX or self._is_at_front or self._line.is_refused:
             return False
         with anyio.CancelScope(deadline=self._rests_until):
             try:
                 return anyio.current_time() < self._rests_until and await self._rest_in_line(revision)
             except ApiError as error:
-                if is_outage(self._client.backend, error) or is_closed(self._client.backend, error):
+                if is_closed(self._client.backend, error):
                     raise
+                if is_outage(self._client.backend, error):  # a watch outlasts it
+                    self.abandon()
+                    return False
                 LOG.info(
                     "idle consumers cannot line up under %r, so every job wakes them: %s", self._line.prefix, error
                 )
@@ -90,7 +95,7 @@ class IdlePlace:
         self._is_at_front = ahead.count < WATCHERS or not ahead.kvs[0].lease
         if self._is_at_front:
             return False
-        with anyio.move_on_after(READ_AFTER_S * ahead.count * SYSTEM.random.uniform(0.5, 1.5)):
+        with anyio.move_on_after(READ_AFTER_S * min(ahead.count, _AHEAD_MAX) * SYSTEM.random.uniform(0.5, 1.5)):
             await until_deleted(self._client, ahead.kvs[0], ahead.revision)
         return True
 

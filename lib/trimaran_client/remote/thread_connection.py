@@ -93,7 +93,7 @@ class ThreadConnection:
                 size = self.socket.send(data, NO_SIGNAL)
             except BlockingIOError:
                 size = 0
-            except ConnectionError as error:
+            except OSError as error:
                 raise_if_from_handler(error)
                 self.socket.end()  # what has arrived can still be read, and may say whether the request was applied
                 size = 0
@@ -109,7 +109,9 @@ class ThreadConnection:
             return False
         try:
             data = self.socket.recv(_READ_BYTES)
-        except ConnectionError as error:
+        except BlockingIOError:  # poll may report data that then fails its checksum
+            return False
+        except OSError as error:
             raise_if_from_handler(error)
             data = b""
         tls = self._tls

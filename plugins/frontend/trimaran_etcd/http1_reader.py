@@ -18,6 +18,7 @@ from httptools import HttpParserError, HttpParserUpgrade, HttpRequestParser
 HEAD_BYTES_MAX: Final = 32 * 1024
 #: Chunks that may be waiting in the reader. Only very small ones can be that many.
 CHUNKS_MAX: Final = 1000
+_LENGTH_DIGITS_MAX: Final = 20
 
 #: Scripts often end their lines without a carriage return. As in Go, that is allowed in the head, but not in chunks.
 _HEAD_END: Final = re.compile(rb"\n\r?\n")
@@ -76,12 +77,13 @@ def _parse_head(data: bytes) -> Head:
     version = parser.get_http_version()
     head.knows_chunks = version == "1.1"
     is_known = "host" in head.headers if head.knows_chunks else version == "1.0"
-    if not (is_valid and head.is_complete and is_known):
+    length = head.headers.get("content-length", "0")  # httptools allows any number of leading zeros
+    if not (is_valid and head.is_complete and is_known) or len(length) > _LENGTH_DIGITS_MAX:
         raise InvalidRequest(400)
     head.method = parser.get_method().decode("latin-1")
     head.keeps_alive = head.knows_chunks and "close" not in head.headers.get("connection", "").lower()
     head.is_chunked = coding is not None
-    head.length = int(head.headers.get("content-length", "0"))
+    head.length = int(length)
     return head
 
 

@@ -1,5 +1,6 @@
 """Short commands run without an event loop, and start again with the whole client only if that is safe."""
 
+import errno
 import socket
 import ssl
 import subprocess
@@ -121,6 +122,22 @@ def test_write_whose_response_is_lost_is_not_sent_again(member, restarts, monkey
     )
     assert (len(restarts), version_of(member, "lost")) == (0, 1)
     assert ctl.trimaran(member, "get", "lost") == (0, "lost\n1\n", "")
+
+
+def test_network_error_after_sending_says_that_the_write_may_have_been_applied(member, monkeypatch):
+    def unreachable(*_arguments):
+        raise OSError(errno.EHOSTUNREACH, "No route to host")
+
+    def cut_off(connection, *arguments):
+        monkeypatch.setattr(type(connection.socket), "recv", unreachable)
+        return call(connection, *arguments)
+
+    call = ThreadConnection.call
+    monkeypatch.setattr(thread_dialling, "PATIENCE_S", 60)
+    monkeypatch.setattr(ThreadConnection, "call", cut_off)
+    status, _, shown = ctl.trimaran(member, "put", "cut off", "1")
+    assert status == 1
+    assert "the request may have been applied" in shown
 
 
 def test_write_that_was_refused_for_now_is_repeated(member, restarts, monkeypatch):

@@ -86,9 +86,13 @@ class Side:
 
     @contextmanager
     def opened(self, count, seed):
-        with servers.running(self.server), self.connect() as self.client:
-            self.keys, self.old_revision = fill(self.client, count, seed)
-            yield self
+        with servers.running(self.server):
+            self.client = self.connect()
+            try:
+                self.keys, self.old_revision = fill(self.client, count, seed)
+                yield self
+            finally:
+                self.client.close()  # a row that restarts the server replaces it
         shutil.rmtree(self.folder)
 
     def settle(self):

@@ -12,6 +12,7 @@ import trimaran
 from tests.plugins.storage.encrypted.keys import activate_new_key, add_key, cli, encrypted
 from trimaran.hooks.storage import StorageCorruptError, StorageForeignError
 from trimaran.hooks.wrapper import Wrapper, WrapperPlugin
+from trimaran.mvcc.checksums import seal
 from trimaran.mvcc.pace import Pace
 from trimaran.runtime.failure import NodeError
 from trimaran.runtime.replica import Replica
@@ -123,14 +124,21 @@ async def test_store_with_few_old_versions_saves_none(site):
     assert not site.index.exists()
 
 
-@pytest.mark.parametrize("fault", ["stale", "flipped", "cut", "empty"])
+@pytest.mark.parametrize("fault", ["stale", "flipped", "cut", "empty", "another shape"])
 async def test_unusable_index_is_ignored(site, fault):
     await site.age()
     older = site.index.read_bytes()
     lease = await site.age(1)
     expected, saved = await contents(site, lease), site.index.read_bytes()
     flipped = saved.replace(b"private/", b"Private/", 1)
-    site.index.write_bytes({"stale": older, "flipped": flipped, "cut": saved[:-9], "empty": b""}[fault])
+    faulty = {
+        "stale": older,
+        "flipped": flipped,
+        "cut": saved[:-9],
+        "empty": b"",
+        "another shape": seal(saved_index._FORMAT, b"\x01"),
+    }
+    site.index.write_bytes(faulty[fault])
     assert await contents(site, lease) == expected
     assert not site.used_index
 

@@ -27,6 +27,7 @@ ELSEWHERE = {
     "access-control.md": "project/examples/test_access_control.py",
     "cli.md": "apps/cli/test_pages.py",
     "configuration.md": "apps/cli/test_pages.py",
+    "design.md": "kernel/test_kernel_alone.py",
     "http.md": "plugins/frontend/etcd/gateway/test_docs.py",
     "move-from-etcd.md": "project/examples/test_move_from_etcd.py",
     "multi-tenancy.md": "plugins/auth/test_oidc_provider.py",

@@ -79,16 +79,16 @@ class SavedIndex:
         self._log.debug("index_loaded", old_versions=store.index.old_versions.count)
 
     def _read(self) -> _Contents | None:
-        try:
-            data = self._wrappers.unseal_index(unseal(_FORMAT, self._path.read_bytes()))
-        except FileNotFoundError:
-            return None
-        except (OSError, ChecksumError, StorageError):
-            self._log.info("index_ignored", path=str(self._path))
+        if not os.path.exists(self._path):
             return None
         import msgspec  # only now, because most stores have no such file
 
-        return msgspec.msgpack.decode(data, type=_Contents)
+        try:
+            data = self._wrappers.unseal_index(unseal(_FORMAT, self._path.read_bytes()))
+            return msgspec.msgpack.decode(data, type=_Contents)
+        except (OSError, ChecksumError, StorageError, msgspec.DecodeError):
+            self._log.info("index_ignored", path=str(self._path))
+            return None
 
     def delete(self) -> None:
         try:

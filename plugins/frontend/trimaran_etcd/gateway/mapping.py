@@ -131,8 +131,8 @@ class Form:
                 raise MappingError(f"the field {name!r} appears twice")
             try:
                 fields[name] = None if inner is None else reader(inner, depth)
-            except MappingError as error:
-                raise MappingError(f"{key}: {error}") from None
+            except MappingError as inner_error:
+                raise MappingError(f"{key}: {inner_error}") from None
         if len(fields) > 1 and self.choices:
             self._check_choices(fields)
         try:

@@ -125,6 +125,35 @@ async def test_job_does_not_wait_for_a_frozen_front(end, lining_up_at_once, monk
         )
 
 
+async def test_pause_does_not_grow_with_the_number_of_dead_consumers(end, lining_up_at_once, monkeypatch):
+    async def rest(*_arguments):
+        pauses_s.append(anyio.current_effective_deadline() - anyio.current_time())
+        rested.set()
+
+    monkeypatch.setattr(idle_line, "until_deleted", rest)
+    async with clients(end, 1) as (whole,), whole.lease(ttl_s=600) as lease:
+        client, rested, pauses_s = whole.namespace(end.key()), anyio.Event(), []
+        await client.txn(success=[Put(f"q/.idle/{0:016x}-{number:03}", b"", lease.id) for number in range(100)])
+        assert await takes_a_later_job(client, rested.wait)
+        assert max(pauses_s) <= 15 * NEVER_S
+
+
+async def test_outage_while_lining_up_does_not_end_a_dequeue(end, lining_up_at_once, monkeypatch):
+    async def lose_connection(_place, _revision):
+        failed.set()
+        raise errors.ConnectionLost("member", "reset")
+
+    async def enqueue_later():
+        await failed.wait()
+        await client.queue("q").enqueue(b"value")
+
+    monkeypatch.setattr(idle_line.IdlePlace, "_rest_in_line", lose_connection)
+    async with clients(end, 1) as (whole,), anyio.create_task_group() as tasks:
+        client, failed = whole.namespace(end.key()), anyio.Event()
+        tasks.start_soon(enqueue_later)
+        assert await client.queue("q").dequeue() == b"value"
+
+
 async def test_consumer_that_may_not_line_up_watches(end, lining_up_at_once, monkeypatch):
     async with clients(end, 1) as (whole,):
         client, refused, leases = whole.namespace(end.key()), anyio.Event(), []

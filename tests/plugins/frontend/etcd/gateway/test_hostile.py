@@ -37,6 +37,7 @@ def chunk(data: bytes) -> bytes:
         (b"GET / HTTP/1.1\r\nhost: x\r\nx: " + b"y" * 40_000, 431),
         (b"POST /v3/kv/put HTTP/1.1\r\nhost: x\r\ncontent-length: 5\r\ncontent-length: 6\r\n\r\n", 400),
         (b"POST /v3/kv/put HTTP/1.1\r\nhost: x\r\ncontent-length: -5\r\n\r\n", 400),
+        pytest.param(b"POST /v3/kv/put HTTP/1.1\r\nhost: x\r\ncontent-length: %05000d\r\n\r\n{}" % 2, 400, id="zeros"),
         (b"POST /v3/kv/put HTTP/1.1\r\nhost: x\r\ntransfer-encoding: gzip\r\n\r\n", 501),
         (b"POST /v3/kv/put HTTP/1.1\r\nhost: x\r\ntransfer-encoding: chunked\r\n\r\nzz\r\n", 400),
         (b"POST /v3/kv/put HTTP/1.1\r\nhost: x\r\ntransfer-encoding: chunked\r\n\r\n" + b"0" * 40_000, 431),
