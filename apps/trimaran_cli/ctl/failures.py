@@ -16,7 +16,7 @@ from trimaran_client.undo.errors import HistoryCompacted, TimesUnavailable
 _NEXT: tuple[tuple[type[ApiError], str], ...] = (
     (
         NotSent,
-        "check --endpoints (or ETCDCTL_ENDPOINTS), that a server is listening, and whether it needs TLS or another --cert",
+        "check --endpoints (or ETCDCTL_ENDPOINTS), that a server is listening, and whether it needs TLS, --cacert or --cert",
     ),
     (ConnectionLost, "the request may have been applied: check before you retry"),
     (MixedClusters, "list the members of only one cluster in --endpoints"),
