@@ -36,6 +36,7 @@ WEAKENS: Final[Mapping[str, Callable[[Any, Any], bool]]] = {
     "listen_metrics_urls": _drops_encryption,
     "listen_peer_urls": _drops_encryption,
     "client_cert_auth": _turns_off,
+    "client_cert_optional": lambda used, overridden: used and not overridden,
     "peer_client_cert_auth": _turns_off,
     **dict.fromkeys(("trusted_ca_file", "client_crl_file", "peer_trusted_ca_file", "peer_crl_file"), _turns_off),
     **dict.fromkeys(("client_cert_allowed_cn", "client_cert_allowed_hostname"), _turns_off),

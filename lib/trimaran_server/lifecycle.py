@@ -15,7 +15,7 @@ from trimaran.hooks.loader import Plugins, make_options
 from trimaran.hooks.log import Logger
 from trimaran.hooks.order import OrderPlugin
 from trimaran.platforms import require_posix
-from trimaran.runtime.base.config import AUTO, ConfigError, NodeConfig
+from trimaran.runtime.base.config import AUTO, RBAC, ConfigError, NodeConfig
 from trimaran.runtime.cluster.engine import Engine
 from trimaran.runtime.cluster.start import ConsensusEngine
 from trimaran.runtime.replica import open_replica, opened_stores
@@ -68,6 +68,7 @@ async def _running(node: Node, frontends: FrontendSet | None, tasks: TaskSet | N
         if frontends is not None:
             frontends.open(node)
         await node.start()
+        _require_authorizer(node)
         for frontend in node.frontends:
             nursery.start_soon(frontend.serve)
         if tasks is not None:
@@ -85,6 +86,16 @@ async def _running(node: Node, frontends: FrontendSet | None, tasks: TaskSet | N
             frontends.close()
 
 
+def _require_authorizer(node: Node) -> None:
+    """Only a member that has caught up knows whether auth is on."""
+    has_only_roles = list(node.config.authorization) == [RBAC]
+    if node.config.client_tls.client_cert_optional and has_only_roles and not node.member.machine.auth.enabled:
+        raise ConfigError(
+            "--client-cert-optional needs something that authorizes callers: set --authorization, or start without it "
+            "and run `trimaran auth enable`"
+        )
+
+
 def _default_log(config: NodeConfig) -> Logger:
     import structlog
 
@@ -94,6 +105,8 @@ def _default_log(config: NodeConfig) -> Logger:
 
 def _engine(config: NodeConfig, order: OrderPlugin) -> Engine:
     if not order.open_consensus:
+        if config.tiebreaker:
+            raise ConfigError(f"--tiebreaker has no effect with --order {order.name}, whose members do not vote")
         from trimaran_server.shared_log.start import SharedLogEngine
 
         return SharedLogEngine()

@@ -289,6 +289,9 @@ class NodeSettings(_PythonOnly, total=False):
         Boolean,
         Help("Poll the other members before an election, so that a rejoining member does not disrupt the leader."),
     ]
+    tiebreaker: Annotated[
+        Boolean, Help("Vote, but hand the leadership to another voter when possible. For a member at a distant site.")
+    ]
     initial_election_tick_advance: Annotated[Boolean, Help("Shorten the first election timeout after a start.")]
     strict_reconfig_check: Annotated[Boolean, Help("Reject membership changes that could cause quorum loss.")]
     force_new_cluster: Annotated[
@@ -342,6 +345,11 @@ class NodeSettings(_PythonOnly, total=False):
         Boolean,
         Help("Require clients to present a certificate signed by --trusted-ca-file."),
         Field("client_tls", "client_cert_auth"),
+    ]
+    client_cert_optional: Annotated[
+        Boolean,
+        Help("With --client-cert-auth, also accept clients that present a token instead. Anonymous calls are refused."),
+        Field("client_tls", "client_cert_optional"),
     ]
     auto_tls: Annotated[
         Boolean,

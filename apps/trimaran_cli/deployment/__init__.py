@@ -5,6 +5,8 @@ certificates.py  a certificate authority
 contents.py      the text of every file
 directory.py     writes a new directory, and finds the members in one
 existing.py      reads an existing directory
+product.py       reads the file whose settings every new member gets
+first_policy.py  the policy of a new cluster
 composing.py     selects the plugins of a new cluster, and tries them
 changes.py       announces the steps of a command, and takes them
 issued.py        finds certificates, and records those that were issued

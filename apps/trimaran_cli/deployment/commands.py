@@ -33,6 +33,7 @@ from trimaran_cli.deployment.directory import (
 )
 from trimaran_cli.deployment.omissions import require_carried_over
 from trimaran_cli.deployment.plan import CA_FOLDER, LOG_FILE, PROFILE, Member, parse_hosts, plan_members
+from trimaran_cli.deployment.product import Product, read_product
 from trimaran_cli.deployment.runner import Runner
 from trimaran_cli.deployment.seeding import Source, write_seeded
 from trimaran_cli.plugin_flags import PluginFlag
@@ -40,7 +41,7 @@ from trimaran_cli.settings import F
 from trimaran_cli.values import Parsed, PluginOption, UserPath
 from trimaran_settings.config_file import CONFIG_DIR
 from trimaran_settings.model import SETTINGS
-from trimaran_settings.plugin_options import PluginOptions, with_option_flags, with_order_options
+from trimaran_settings.plugin_options import PluginOptions, overlaid, with_option_flags, with_order_options
 from trimaran_support.locations import expand_home
 from trimaran_support.s3_url import SCHEME
 from trimaran_tools.snapshot_file import RestoreError
@@ -80,6 +81,16 @@ def _plugin_flag(name: str, text: str, **options: Any) -> Callable[[F], F]:
     default=2379,
     show_default=True,
     help="Client port; the peer port and other members on the same machine use the ports after it.",
+)
+@click.option(
+    "--config-file",
+    type=UserPath(exists=True, dir_okay=False, path_type=Path),
+    help="TOML file, as for `serve`, whose plugins, options, policy and other settings every member gets. Flags override it.",
+)
+@click.option(
+    "--tiebreaker",
+    metavar="NAME",
+    help="Member at a distant site, such as m3. It votes, but hands the leadership on, and users' profiles omit it.",
 )
 @click.option(
     "--backup-url",
@@ -140,6 +151,8 @@ def init(
     directory: Path,
     hosts: list[str] | None,
     port: int,
+    config_file: Path | None,
+    tiebreaker: str | None,
     backup_url: str | None,
     no_backup: bool,
     origin: Path | None,
@@ -164,26 +177,34 @@ def init(
         raise click.UsageError("--source-plugin-option is for --from")
     if plaintext and not origin:
         raise click.UsageError("--plaintext is for --from")
-    backup_setting = _backup_setting(backup_url, no_backup=no_backup, is_remote=bool(hosts))
-    members = plan_members(hosts or (), port)
     try:
+        members = plan_members(hosts or (), port, tiebreaker)
+        product = read_product(config_file) if config_file else Product()
+        if product.backup_url and not (backup_url or no_backup):
+            backup_url = backup_location(product.backup_url)
+        backup_setting = _backup_setting(backup_url, no_backup=no_backup, is_remote=bool(hosts))
+        plugins |= {name: value for name, value in product.selected.items() if plugins.get(name) is None}
+        transport = _transport(transport, plugins.pop("transports", ()))
         require_empty(directory)
         if not hosts:
             require_free_ports(members)
         options = with_order_options(plugin_options or {}, plugins["order"] or "raft", order_option)
         options, source = with_option_flags(options, plugin_option), None
         if origin:
-            target = NodeConfig(**{name: value for name, value in plugins.items() if value}, plugin_options=options)
+            selected = {name: value for name, value in plugins.items() if value}
+            target = NodeConfig(**selected, plugin_options=overlaid(product.local_options, options))
             source = Source(origin, encryption_key_file, target, with_option_flags({}, source_plugin_option))
             source.require_outside(directory)
         if source and (source.wrappers or source.keys is not None) and plugins["wrappers"] is None and not plaintext:
             plugins["wrappers"] = source.wrappers or ("encrypted",)  # plain names, so `compose` requires installed ones
-        chosen = compose(backup_setting, transport, options, plugins)
+        chosen = compose(backup_setting, transport, overlaid(product.options, options), plugins, product)
         files = cluster_files(directory, members, chosen)
         with trial_member(files, members[0]) as tried:
             notes = []
             if source:
-                notes = require_carried_over(source, tried.loaded_config, backup_url, plaintext=plaintext)
+                notes = require_carried_over(
+                    source, tried.loaded_config, backup_url, product.keywords, plaintext=plaintext
+                )
             check_member(tried, is_remote=bool(hosts))
         with ExitStack() as stack:
             if not (no_backup or hosts or (backup_url or "").startswith(SCHEME)):
@@ -195,7 +216,7 @@ def init(
                 write_files(directory, files)
         if source and not no_backup:
             click.echo(_backup_note(directory, backup_url))
-        for line in notes:
+        for line in (*product.notes, *notes):
             click.echo(line)
     except (OSError, ValueError, StartupError, AwayError, RestoreError, SharedLogError) as error:
         has_own_place = origin and origin.is_dir() and any(name.startswith("storage.") for name, _ in plugin_option)
@@ -215,11 +236,18 @@ def init(
         click.echo("Warning: anyone who can reach a peer port has full access, because tcp has no authentication.")
     if hosts:
         for value in (value for table in chosen.plugin_options.values() for value in table.values()):
-            if reference := reference_in(value):
+            if (reference := reference_in(value)) and not reference[1].startswith(CONFIG_DIR):
                 click.echo(f"Provide {reference[1]} on each machine: the secret is not copied.")
         click.echo("\n".join(_steps_for_hosts(directory, members, backup_url)))
     else:
         click.echo(f"Next: trimaran cluster run {shell_word(directory)}")
+
+
+def _transport(flag: str | None, of_file: Sequence[str]) -> str | None:
+    """The members use the transport that a file adds."""
+    if flag is None and len(of_file) > 1:
+        raise click.UsageError("the file has several transports: choose one with --transport")
+    return flag or next(iter(of_file), None)
 
 
 def _backup_setting(backup_url: str | None, *, no_backup: bool, is_remote: bool) -> str | None:

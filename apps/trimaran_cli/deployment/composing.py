@@ -23,8 +23,10 @@ from trimaran.node import ConfigError, NodeConfig, check_plugins, encrypting_wra
 from trimaran_cli.deployment.directory import read_text, write_files
 from trimaran_cli.deployment.existing import MemberFolder
 from trimaran_cli.deployment.plan import LOOPBACK, Composition, Member
+from trimaran_cli.deployment.product import Product
 from trimaran_settings.config_file import CONFIG_DIR
 from trimaran_settings.declared import DeclaredOptions
+from trimaran_settings.model import SETTINGS
 from trimaran_settings.plugin_files import given_plugins
 from trimaran_settings.plugin_options import OPTION_KINDS, PluginOptions, each_option, merged
 from trimaran_settings.selection import check_options
@@ -36,12 +38,20 @@ from trimaran_tools.fill_log import open_new_log
 _BUILT_IN: Final = ("tcp", "tls", "nacl")
 #: Root's profile, the users and the backup depend on these plugins, so each is added to its list.
 _NEEDED: Final = {"authorization": "policy", "auth_callers": "certificate"}
+_ON_BY_DEFAULT: Final = ("pages", "default_services")
 
 
 def compose(
-    backup_url: str | None, transport: str | None, options: PluginOptions, selected: Mapping[str, Any]
+    backup_url: str | None, transport: str | None, options: PluginOptions, selected: Mapping[str, Any], product: Product
 ) -> Composition:
-    """Work out the cluster's plugins and options. `selected` has the parsed settings that select them, by keyword."""
+    """Work out the cluster's plugins and options. `selected` has the parsed settings that select them, by keyword.
+
+    Those and the `options` include the product's.
+    """
+    # A file may turn off plugins that are on by default, such as the pages.
+    settings = {**product.settings, **{SETTINGS[name].key: "" for name in _ON_BY_DEFAULT if selected.get(name) == ()}}
+    if backup_url is None:
+        settings = {key: value for key, value in settings.items() if not key.startswith("backup-")}
     plugins, selected = Plugins(), {name: value for name, value in selected.items() if value}
     if "," in selected.get("auth_token", ""):  # move inline options to the table, where paths become absolute
         selected["auth_token"], *inline = selected["auth_token"].split(",")
@@ -53,7 +63,7 @@ def compose(
         if name in selected and needed not in selected[name]:
             selected[name] = (*selected[name], needed)
     config = NodeConfig(**selected, transports={transport: transport} if transport else {})
-    order, settings = plugins.order(config.order), {}
+    order = plugins.order(config.order)
     for storage in filter(None, (selected.get("storage"), selected.get("log_storage"))):
         if not plugins.storage(storage).on_disk:
             raise ConfigError(f"the storage {storage} keeps nothing on disk, so a restart would lose the data")
@@ -71,8 +81,9 @@ def compose(
         plugins.transport(transport or "tls") if order.open_consensus else None,
         {name.replace("_", "-"): _written(value) for name, value in selected.items()} | settings,
         each_option(options, partial(DeclaredOptions(config, skips_built_in=False).anchored, anchor=_anchored)),
-        _plugin_files(config),
+        _with_plugin_files(product.files, config),
         encrypts and backup_url is not None and "encrypted" not in config.wrappers,
+        product.roles,
     )
 
 
@@ -85,8 +96,8 @@ def _written(value: Any) -> Any:
     return value.replace(" ", "")
 
 
-def _plugin_files(config: NodeConfig) -> dict[str, str]:
-    files: dict[str, str] = {}
+def _with_plugin_files(inputs: Mapping[str, str], config: NodeConfig) -> dict[str, str]:
+    files = dict(inputs)
     for _, plugin in given_plugins(config):
         path = Path(plugin.source.location)
         if files.setdefault(path.name, read_text(path)) != read_text(path):
@@ -142,6 +153,10 @@ def _check_without_secrets(config: NodeConfig) -> None:
 
 def _check(tried: MemberFolder, *, is_remote: bool) -> None:
     config, plugins = tried.loaded_config, Plugins()
+    if tried.transport is None and config.tiebreaker:
+        raise ConfigError(f"--tiebreaker has no effect with --order {config.order}, whose members do not vote")
+    if names := [name for name in ("client_cert_allowed_cn", "client_cert_allowed_hostname") if tried.values[name]]:
+        raise ConfigError(f"{SETTINGS[names[0]].key} would refuse the cluster's own users: remove it")
     report = check_options(config, plugins)
     if report.unused:
         raise ConfigError("; ".join(report.unused))

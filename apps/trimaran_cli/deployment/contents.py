@@ -9,7 +9,7 @@ from __future__ import annotations
 import json
 import secrets
 import shlex
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
@@ -17,14 +17,18 @@ from typing import Any, Final
 import tomlkit
 
 from trimaran.hooks.transport import ALIASES, TransportPlugin
+from trimaran.node import ConfigError
 from trimaran_cipher.cipher import new_key
 from trimaran_cipher.key_file import KeyFile, write_key_file
 from trimaran_cli.deployment.certificates import CERTIFICATE_DAYS, CLIENT, SERVER, Authority, Credential
 from trimaran_cli.deployment.directory import read_text
+from trimaran_cli.deployment.first_policy import first_policy
+from trimaran_cli.deployment.inheriting import OUTPUTS
 from trimaran_cli.deployment.plan import (
     CA_FOLDER,
     CONFIG_FILE,
     ISSUED_FILE,
+    LOG_FILE,
     LOOPBACK,
     PROFILE,
     Composition,
@@ -35,28 +39,10 @@ from trimaran_settings.config_file import CONFIG_DIR
 from trimaran_settings.model import BACKUP
 from trimaran_settings.plugin_options import merged
 from trimaran_settings.syntax import PLUGINS
+from trimaran_support import revoked_keys
 from trimaran_support.sockets import address_of
 from trimaran_support.temporary import temporary_folder
 
-_POLICY: Final = """\
-# Who may do what (docs/access-control.md). A user is the common name in a client certificate.
-# Keep this file the same on all members. They load changes without a restart.
-
-[roles.root]
-users = ["root"]
-admin = true
-allow = [{ prefix = "", access = "readwrite" }]
-
-# The continuous backup takes snapshots.
-[roles.backup]
-users = ["task:backup"]
-admin = true
-
-# A program that opens a member's file with `trimaran.open_store`.
-[roles.embedded]
-embedded = true
-allow = [{ prefix = "", access = "readwrite" }]
-"""
 _PEER_CA: Final = """
 # Members have their own CA, so that a client cannot pose as a member."""
 _PEER_CA_OPTIONAL: Final = """
@@ -88,13 +74,18 @@ def cluster_files(directory: Path, members: Sequence[Member], chosen: Compositio
         PROFILE.parent / "ca.crt": clients.own.certificate,
         PROFILE: profile(directory / PROFILE.parent, "root", [url(each.host, each.client_port) for each in members]),
     }
-    common = {"ca.crt": clients.own.certificate, "ca.crl": clients.revocation_list(()), "policy.toml": _POLICY}
+    common = {
+        "ca.crt": clients.own.certificate,
+        "ca.crl": clients.revocation_list(()),
+        "policy.toml": first_policy(chosen.roles),
+    }
     peers = Authority.create(f"trimaran {label} peer CA") if uses_tls(transport) else None
     if peers:
         files |= pair(CA_FOLDER / "peer-ca", peers.own)
         common |= {"peer-ca.crt": peers.own.certificate, "peer-ca.crl": peers.revocation_list(())}
-    options, common = chosen.plugin_options, common | dict(chosen.files)
-    if chosen.needs_backup_key and not options.get(BACKUP, {}).keys() & {"key_file", "key-file"}:
+    options = chosen.plugin_options
+    has_backup_key = "backup-key-file" in chosen.settings or options.get(BACKUP, {}).keys() & {"key_file", "key-file"}
+    if chosen.needs_backup_key and not has_backup_key:
         common["backup.key"] = _new_data_key()
         options = merged(options, BACKUP, {"key_file": f"{CONFIG_DIR}/backup.key"})
     if "encrypted" in PLUGINS.parse(chosen.settings.get("wrappers", "")) and _ENCRYPTED not in options:
@@ -105,11 +96,20 @@ def cluster_files(directory: Path, members: Sequence[Member], chosen: Compositio
     tables = {}
     for each in members:
         keys, public_key = own_keys(each, clients, peers, transport)
-        files |= keys | {each.folder / name: text for name, text in common.items()}
+        _require_other_names(chosen.files, [*common, *(path.name for path in keys)])
+        files |= keys | {each.folder / name: text for name, text in {**common, **chosen.files}.items()}
         tables[each.name] = member_table(each, transport, public_key)
     files[ISSUED_FILE] = "".join([files[PROFILE.parent / "root.crt"], *peer_certificates(files)])
     chosen = replace(chosen, plugin_options=options)
     return files | {each.folder / CONFIG_FILE: _configuration(each.name, tables, token, chosen) for each in members}
+
+
+def _require_other_names(given: Iterable[str], generated: Iterable[str]) -> None:
+    """A product's ca.crt, say, must not replace the cluster's. Some file systems ignore case."""
+    taken = {*generated, CONFIG_FILE, LOG_FILE, revoked_keys.FILE_NAME, *OUTPUTS.values()}
+    for name in given:
+        if name.lower() in taken:
+            raise ConfigError(f"each member has its own {name}: rename your file of that name")
 
 
 def peer_certificates(keys: dict[Path, str]) -> list[str]:
@@ -163,13 +163,13 @@ def _peer_tls(transport: TransportPlugin | None) -> str:
     return (_PEER_CA if transport.name == "tls" else _PEER_CA_OPTIONAL.format(transport.name)) + _PEER_TLS
 
 
-def _backup(url: str | None) -> str:
+def _backup(url: str | None, retention: str) -> str:
     if url is None:
         return "# There is no continuous backup. To add one, set backup-url on all members (docs/backup.md).\n"
     return f"""\
 # The leader archives every change. Use a directory or s3://BUCKET/PREFIX that all members share (docs/backup.md).
 backup-url = {json.dumps(url, ensure_ascii=False)}
-backup-retention = "7d"
+backup-retention = {retention}
 """
 
 
@@ -180,7 +180,13 @@ def _configuration(name: str, tables: Mapping[str, Any], token: str, chosen: Com
         plugins.setdefault(kind, {})[plugin] = options
     peers = _peer_tls(chosen.transport) + (_JOINING.format(token) if chosen.transport else "")
     settings = dict(chosen.settings)
-    authorization = tomlkit.item(settings.pop("authorization", "policy")).as_string()
+
+    def instead_of(key: str, default: str) -> str:
+        """The value of a setting that has its own place below."""
+        return str(tomlkit.item(settings.pop(key, default)).as_string())
+
+    authorization, retention = instead_of("authorization", "policy"), instead_of("auto-compaction-retention", "24h")
+    backup = _backup(chosen.backup_url, instead_of("backup-retention", "7d"))
     return f"""\
 # Start this member with `trimaran cluster run FOLDER`, or `trimaran serve --config-file FILE`.
 # `trimaran serve --help` lists all settings. {CONFIG_DIR} is the folder of this file.
@@ -199,14 +205,14 @@ cert-file = "{CONFIG_DIR}/server.crt"
 key-file = "{CONFIG_DIR}/server.key"
 {peers}
 # How far back `trimaran history` and `trimaran revert` can go without the backup.
-auto-compaction-retention = "24h"
+auto-compaction-retention = {retention}
 
-{_backup(chosen.backup_url)}
+{backup}
 # Add other settings above this line. `name` selects this member's table.
 {tomlkit.dumps(({"plugins": plugins} if plugins else {}) | {"members": tables})}"""
 
 
-def member_table(member: Member, transport: TransportPlugin | None, public_key: str) -> dict[str, str]:
+def member_table(member: Member, transport: TransportPlugin | None, public_key: str) -> dict[str, Any]:
     def urls(host: str) -> dict[str, str]:
         found = {"client-urls": url(host, member.client_port)}
         if transport and transport.keys:
@@ -217,7 +223,8 @@ def member_table(member: Member, transport: TransportPlugin | None, public_key: 
         return found
 
     listening = {} if member.listen_host == member.host else urls(member.listen_host)
-    return urls(member.host) | {f"listen-{key}": value for key, value in listening.items()}
+    table: dict[str, Any] = urls(member.host) | {f"listen-{key}": value for key, value in listening.items()}
+    return table | ({"tiebreaker": True} if member.is_tiebreaker else {})
 
 
 def endpoints_line(endpoints: Sequence[str]) -> str:

@@ -159,6 +159,11 @@ class Deployment:
         return None
 
 
+def endpoints_for_users(members: Sequence[MemberFolder]) -> list[str]:
+    """A tiebreaker is far away, so only root's profile has it."""
+    return [each.client_url for each in members if not each.config.tiebreaker] or [each.client_url for each in members]
+
+
 def _access_rules(member: MemberFolder) -> dict[str, object]:
     """Read a member's policy and revocations. An unreadable file counts as empty: commands that need it report it."""
     rules: dict[str, object] = dict.fromkeys(("their policy", revoked_keys.FILE_NAME, *_REVOCATION_LISTS))

@@ -22,7 +22,7 @@ _KEYS: Final = {
     "plugins.transport.nacl.key-file": "nacl.key",
 }
 #: What a member writes to, and where that is in its own folder.
-_OUTPUTS: Final = {
+OUTPUTS: Final = {
     "data-dir": "data",
     "wal-dir": "wal",
     "state-cache-dir": "cache",
@@ -51,11 +51,14 @@ def inherit(deployment: Deployment, model: MemberFolder, member: Member) -> tupl
         new = substituted(old, f"{model.folder}/", f"{CONFIG_DIR}/")
         items = [each.strip() for each in ",".join(map(str, new if isinstance(new, list) else [new])).split(",")]
         is_personal = differs or shares_machine or identity.search(str(new))
+        if name == "tiebreaker":  # it belongs to one member
+            del table[key]
+            continue
         if name in _KEYS and new != _KEYS[name]:
             new = f"{CONFIG_DIR}/{_KEYS[name]}"
-        elif name in _OUTPUTS and is_personal and any(map(_is_outside, items)):
+        elif name in OUTPUTS and is_personal and any(map(_is_outside, items)):
             new = ",".join(
-                dict.fromkeys(f"{CONFIG_DIR}/{_OUTPUTS[name]}" if _is_outside(each) else each for each in items)
+                dict.fromkeys(f"{CONFIG_DIR}/{OUTPUTS[name]}" if _is_outside(each) else each for each in items)
             )
         elif _ADDRESS.fullmatch(name) and not _is_portable(name, items, is_personal=bool(is_personal)):
             del table[key]

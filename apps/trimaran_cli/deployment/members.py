@@ -7,10 +7,11 @@ derived from those and from the running cluster, so an interrupted command conti
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 import click
 
@@ -31,7 +32,7 @@ from trimaran_cli.deployment.contents import endpoints_line, member_table, own_k
 from trimaran_cli.deployment.credentials import CLIENTS, PEERS, Credentials
 from trimaran_cli.deployment.differences import LiveState
 from trimaran_cli.deployment.directory import INCOMPLETE, read_text, shell_word
-from trimaran_cli.deployment.existing import Deployment, MemberFolder, read_toml
+from trimaran_cli.deployment.existing import Deployment, MemberFolder, endpoints_for_users, read_toml
 from trimaran_cli.deployment.inheriting import inherit
 from trimaran_cli.deployment.live import LiveCluster, wait_until
 from trimaran_cli.deployment.plan import (
@@ -120,7 +121,8 @@ def replace_member(directory: Path, old: str, new: str, host: str | None, port: 
     if old == new:
         raise click.UsageError("NEW must be another name; a member that has only lost its data rejoins when it starts")
     with connected(directory) as (deployment, cluster):
-        leaving, joining = _leaving(deployment, old), _placed(deployment, new, host, port)
+        leaving = _leaving(deployment, old)
+        joining = replace(_placed(deployment, new, host, port), is_tiebreaker=leaving.config.tiebreaker)
         record = joining.folder / _REPLACES
         if deployment.member(new) and not (record.exists() and read_text(record) == old):
             raise click.ClickException(f"{new} is already a member: choose a new name, or use remove-member")
@@ -180,7 +182,7 @@ def _add(deployment: Deployment, cluster: LiveCluster, member: Member, *, dry_ru
         else _plan_folder(changes, deployment, member, replaces)
     )
     changes.edit([each.file for each in others], lambda file: file["members"].setdefault(name, table), f"list {name}")
-    plan_profiles(changes, deployment, [*(each.client_url for each in deployment.without(name)), table["client-urls"]])
+    plan_profiles(changes, deployment, deployment.without(name), table)
     if deployment.members[0].transport:
         changes.step(f"allow {name} to join", partial(cluster.lift_ban, name))
     if deployment.members[0].transport and not (begun and begun.entry_in(cluster.compared.members)):
@@ -233,7 +235,7 @@ def _revocation_problem(member: str, reported: Summary | None, needed: set[str])
     return ""
 
 
-def _plan_folder(changes: Changes, deployment: Deployment, member: Member, replaces: str) -> dict[str, str]:
+def _plan_folder(changes: Changes, deployment: Deployment, member: Member, replaces: str) -> dict[str, Any]:
     """A copy of another member's settings, with new keys. Returns its table."""
     if disagreement := deployment.disagreement():
         raise click.ClickException(f"cannot choose the files for {member.name}: {disagreement}")
@@ -322,7 +324,7 @@ def _remove(deployment: Deployment, cluster: LiveCluster, member: MemberFolder, 
     elif transport and transport.keys:
         changes.notes.append(f"Restart the members one at a time: until then, {name}'s key can join again.")
     changes.edit([each.file for each in others], lambda file: file["members"].pop(name, None), f"unlist {name}")
-    plan_profiles(changes, deployment, [each.client_url for each in deployment.without(name)])
+    plan_profiles(changes, deployment, deployment.without(name))
     folder = changes.retire(member.folder) if is_present else folder
     if deployment.members[0].is_remote:
         changes.notes.append(stopping_advice(member, folder))
@@ -351,8 +353,19 @@ def stopping_advice(member: MemberFolder, retired: Path) -> str:
     return f"If {member.name}'s machine still exists, stop the member, and keep it from starting:\n  {copy}"
 
 
-def plan_profiles(changes: Changes, deployment: Deployment, endpoints: Sequence[str]) -> None:
-    directory, line = deployment.directory, endpoints_line(endpoints)
-    paths = [*directory.glob(str(PROFILE)), *sorted(directory.glob(f"{USERS_FOLDER}/*/{PROFILE.name}"))]
-    texts = {path: re.sub("(?m)^export ETCDCTL_ENDPOINTS=.*", line, read_text(path)) for path in paths}
+def plan_profiles(
+    changes: Changes, deployment: Deployment, members: Sequence[MemberFolder], joining: Mapping[str, Any] | None = None
+) -> None:
+    """List these members in all profiles. `joining` is the table of one more."""
+    for_root, for_users = [each.client_url for each in members], endpoints_for_users(members)
+    if joining:
+        for_root.append(joining["client-urls"])
+        if not joining.get("tiebreaker"):
+            for_users.append(joining["client-urls"])
+    lists = dict.fromkeys(deployment.directory.glob(str(PROFILE)), for_root)
+    lists |= dict.fromkeys(sorted(deployment.directory.glob(f"{USERS_FOLDER}/*/{PROFILE.name}")), for_users)
+    texts = {
+        path: re.sub("(?m)^export ETCDCTL_ENDPOINTS=.*", endpoints_line(endpoints), read_text(path))
+        for path, endpoints in lists.items()
+    }
     changes.write(texts, "update the endpoints")

@@ -7,7 +7,7 @@ Invariant: values come only from the source's record and terms, which have no se
 from __future__ import annotations
 
 import shlex
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -60,10 +60,12 @@ class _Omission(NamedTuple):
     protection: str = ""
 
 
-def require_carried_over(source: Source, config: NodeConfig, backup_url: str | None, *, plaintext: bool) -> list[str]:
+def require_carried_over(
+    source: Source, config: NodeConfig, backup_url: str | None, given: Collection[str], *, plaintext: bool
+) -> list[str]:
     """Raise RestoreError if the cluster would lack writes or protections. Returns a line for each other omission.
 
-    `config` is that of a new member, and `backup_url` the user's flag.
+    `config` is that of a new member, and `backup_url` the user's flag. `given` are the keywords of --config-file.
     """
     terms = _terms(source.path)
     _require_current(source.path, terms)
@@ -77,7 +79,7 @@ def require_carried_over(source: Source, config: NodeConfig, backup_url: str | N
         raise RestoreError(_refusal(source.path, refused))
     omissions += _storage(source, config)
     left = [(each.what, f"{_AGAIN} with {each.flags}") for each in omissions]
-    left += _settings(source.record, earlier, terms, config)
+    left += _settings(source.record, earlier, terms, config, given)
     lines = [f"Not carried over: {what}. To keep it, {remedy}" for what, remedy in left]
     if source.record is None:
         lines.append(
@@ -171,11 +173,12 @@ def _storage(source: Source, config: NodeConfig) -> Iterator[_Omission]:
 
 
 def _settings(
-    record: Record | None, earlier: list[str], terms: Mapping[str, str], config: NodeConfig
+    record: Record | None, earlier: list[str], terms: Mapping[str, str], config: NodeConfig, given: Collection[str]
 ) -> Iterator[tuple[str, str]]:
     """What has no flag, and how to keep it."""
-    recorded = record.settings if record else {}
-    if _POLICY in earlier:
+    recorded = {name: value for name, value in (record.settings if record else {}).items() if name not in given}
+    terms = {name: value for name, value in terms.items() if name.replace("tasks.backup.", "backup_") not in given}
+    if _POLICY in earlier and "policy_file" not in given:
         yield "the policy file", "add its roles to each member's policy.toml"
     if tasks := terms.get("tasks", "").replace("'", ""):
         yield f"the tasks ({tasks})", f"set tasks in each {CONFIG_FILE}"

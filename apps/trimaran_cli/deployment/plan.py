@@ -40,6 +40,7 @@ class Member:
     folder: Path
     host: str
     client_port: int
+    is_tiebreaker: bool = False
 
     @property
     def peer_port(self) -> int:
@@ -58,7 +59,8 @@ class Member:
 class Composition:
     """A cluster's plugins. `settings` are extra lines for each member's file. `transport` is None over a shared log.
 
-    `files` are the plugins' files for each member's folder, by name. `needs_backup_key`: a third party's wrapper may encrypt.
+    `files` are the plugins and their input files for each member's folder, by name. `needs_backup_key`: a third party's
+    wrapper may encrypt. `roles` are added to the policy.
     """
 
     backup_url: str | None
@@ -67,19 +69,26 @@ class Composition:
     plugin_options: Mapping[str, Mapping[str, Any]]
     files: Mapping[str, str] = field(default_factory=dict)
     needs_backup_key: bool = False
+    roles: Mapping[str, Any] = field(default_factory=dict)
 
 
 def url(host: str, port: int, scheme: str = "https") -> str:
     return f"{scheme}://{address_of(host, port)}"
 
 
-def plan_members(hosts: Sequence[str], port: int) -> list[Member]:
-    """Assign names, folders and ports. Without hosts, the members are local; those on one host get consecutive ports."""
+def plan_members(hosts: Sequence[str], port: int, tiebreaker: str | None = None) -> list[Member]:
+    """Assign names, folders and ports. Without hosts, the members are local; those on one host get consecutive ports.
+
+    Raises ValueError if `tiebreaker` is not the name of one of several members.
+    """
     parent = HOSTS_FOLDER if hosts else Path()
     hosts = hosts or [LOOPBACK] * _LOCAL_MEMBERS
+    names = [f"m{at + 1}" for at in range(len(hosts))]
+    if tiebreaker is not None and (tiebreaker not in names or len(names) == 1):
+        raise ValueError(f"--tiebreaker must name one of several members, and these are {', '.join(names)}")
     return [
-        Member(f"m{at + 1}", parent / f"m{at + 1}", host, port + 2 * hosts[:at].count(host))
-        for at, host in enumerate(hosts)
+        Member(name, parent / name, host, port + 2 * hosts[:at].count(host), name == tiebreaker)
+        for at, (name, host) in enumerate(zip(names, hosts, strict=True))
     ]
 
 

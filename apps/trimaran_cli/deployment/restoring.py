@@ -161,7 +161,7 @@ def _plan_without_lost(changes: Changes, deployment: Deployment, members: Sequen
         )
         if lost.is_remote:
             click.echo(stopping_advice(lost, retired))
-    plan_profiles(changes, deployment, [each.client_url for each in members])
+    plan_profiles(changes, deployment, members)
 
 
 def _require_stopped(members: Sequence[MemberFolder]) -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -11,22 +11,24 @@ from typing import Any
 import click
 import tomlkit
 
+from trimaran.api.policy import TASK_PREFIX
 from trimaran_cli.deployment.certificates import CLIENT
 from trimaran_cli.deployment.changes import Changes, directory_argument, dry_run_flag
 from trimaran_cli.deployment.comparison import compared
 from trimaran_cli.deployment.contents import pair, profile, uses_tls
 from trimaran_cli.deployment.credentials import CLIENTS, PEERS, Credentials, loose_certificate
 from trimaran_cli.deployment.directory import shell_word
-from trimaran_cli.deployment.existing import Deployment
+from trimaran_cli.deployment.existing import Deployment, endpoints_for_users
 from trimaran_cli.deployment.issued import certificates_in, holder_of
 from trimaran_cli.deployment.plan import PROFILE, USERS_FOLDER, parse_name, require_distinct
 from trimaran_policy.roles import parse
 
 
 def _user_name(text: str) -> str:
-    if text in ("root", "ca"):  # the second would be the name of the CA's file
+    if text in ("root", f"{TASK_PREFIX}backup", "ca"):  # the last would be the name of the CA's file
         raise ValueError(f"the name {text} is reserved")
-    return parse_name(text)
+    parse_name(text.removeprefix(TASK_PREFIX))
+    return text
 
 
 @click.command("add-user")
@@ -35,33 +37,45 @@ def _user_name(text: str) -> str:
 @click.option(
     "--prefix", "prefixes", multiple=True, show_default="NAME/", help="Keys that the user may use. Can be repeated."
 )
+@click.option(
+    "--read-prefix", "read_prefixes", multiple=True, help="Keys that the user may only read. Can be repeated."
+)
 @click.option("--read-only", is_flag=True, help="Allow only reads of these keys.")
 @click.option("--role", help="Give the user this existing role of the policy instead, such as root.")
 @dry_run_flag
 def add_user(
-    directory: Path, name: str, prefixes: Sequence[str], read_only: bool, role: str | None, dry_run: bool
+    directory: Path,
+    name: str,
+    prefixes: Sequence[str],
+    read_prefixes: Sequence[str],
+    read_only: bool,
+    role: str | None,
+    dry_run: bool,
 ) -> None:
     """Create a user with a certificate, a client profile and a role.
 
     The profile is DIRECTORY/users/NAME. An existing user keeps the certificate, and the new prefixes replace the old ones.
+    The user of a task, task:NAME, gets only the role.
     """
-    if role is not None and (prefixes or read_only):
-        raise click.UsageError("--role cannot be combined with --prefix or --read-only")
+    if role is not None and (prefixes or read_prefixes or read_only):
+        raise click.UsageError("--role cannot be combined with --prefix, --read-prefix or --read-only")
+    if not (prefixes or read_prefixes):
+        prefixes = [f"{name.removeprefix(TASK_PREFIX)}/"]
+    granted = {"read": [*prefixes, *read_prefixes]} if read_only else {"readwrite": prefixes, "read": read_prefixes}
     with compared(directory) as deployment:
         changes, folder = Changes(deployment), _folder_of(deployment, name)
-        _plan_profile(changes, deployment, name)
+        if has_profile := not name.startswith(TASK_PREFIX):
+            _plan_profile(changes, deployment, name)
         policies, held = _policies(deployment, name)
         if role is not None:
             changes.edit(policies, partial(_join_role, name, role), f"give {name} the role {role}")
         else:
-            prefixes, access = prefixes or [f"{name}/"], "read" if read_only else "readwrite"
-            purpose = f"give {name} {access} access to {', '.join(map(repr, prefixes))}"
-            changes.edit(policies, partial(_set_own_role, name, prefixes, access), purpose)
+            grants = [f"{access} access to {', '.join(map(repr, keys))}" for access, keys in granted.items() if keys]
+            changes.edit(policies, partial(_set_own_role, name, granted), f"give {name} {' and '.join(grants)}")
         if kept := sorted(held - {role or _own_role(name)}):
             changes.notes.append(f"Warning: {name} also keeps these roles: {', '.join(kept)}.")
-        changes.notes.append(
-            f"Members load the policy within seconds. Then connect with: . {shell_word(folder / PROFILE.name)}"
-        )
+        connecting = f" Then connect with: . {shell_word(folder / PROFILE.name)}" if has_profile else ""
+        changes.notes.append(f"Members load the policy within seconds.{connecting}")
         changes.apply(dry_run=dry_run)
 
 
@@ -107,9 +121,10 @@ def _plan_new_key(changes: Changes, deployment: Deployment, name: str) -> None:
 
 def _profile_files(deployment: Deployment, credentials: Credentials, name: str) -> dict[Path, str]:
     folder = _folder_of(deployment, name)
+    endpoints = deployment.endpoints if name == "root" else endpoints_for_users(deployment.listed)
     return {
         folder / "ca.crt": credentials.authority.own.certificate,
-        folder / PROFILE.name: profile(folder, name, deployment.endpoints),
+        folder / PROFILE.name: profile(folder, name, endpoints),
     }
 
 
@@ -148,9 +163,9 @@ def _own_role(name: str) -> str:
     return f"user-{name}"
 
 
-def _set_own_role(name: str, prefixes: Sequence[str], access: str, policy: Any) -> None:
+def _set_own_role(name: str, granted: Mapping[str, Sequence[str]], policy: Any) -> None:
     rules = tomlkit.array()
-    rules.extend({"prefix": each, "access": access} for each in prefixes)
+    rules.extend({"prefix": each, "access": access} for access, prefixes in granted.items() for each in prefixes)
     if _own_role(name) not in policy["roles"]:
         policy["roles"][_own_role(name)] = {"users": [name]}
     policy["roles"][_own_role(name)]["allow"] = rules
@@ -177,7 +192,10 @@ def remove_user(directory: Path, name: str, dry_run: bool) -> None:
         if not credentials.serial_numbers_of(name):
             if not held:
                 raise click.ClickException(f"there is no user {name} in {directory}")
-            changes.notes.append(f"Warning: no certificate was revoked. Copy {name}'s to {directory}, and repeat this.")
+            if not name.startswith(TASK_PREFIX):
+                changes.notes.append(
+                    f"Warning: no certificate was revoked. Copy {name}'s to {directory}, and repeat this."
+                )
         _plan_revocation(changes, deployment, credentials, name)
         changes.edit(policies, partial(_leave_roles, name), f"take {name} out of all roles")
         if (folder := _folder_of(deployment, name)).exists():
@@ -227,4 +245,4 @@ def _policy_users(deployment: Deployment) -> set[str]:
     for path in filter(None, (each.path("policy_file") for each in deployment.members)):
         with suppress(OSError, ValueError):  # the comparison reports that, and it must not prevent a renewal
             users.update(user for role in parse(path.read_bytes()) for user in role.users)
-    return {user for user in users if not user.startswith("task:")}
+    return {user for user in users if not user.startswith(TASK_PREFIX)}

@@ -13,6 +13,7 @@ notices.py         passes a host's warnings to its clients' logs
 settings.py        the settings, in a form that can be compared and sent
 profile_script.py  parses a client profile's shell script
 profile.py         reads a client profile, which is a location too
+profile_client.py  its client, which follows changes of the endpoints
 other_folders.py   refuses folders that are mistaken for a store's directory
 plan.py            from the arguments of `open_store` to what a host needs
 differences.py     warns about pending settings, and refuses unsafe ones

@@ -36,7 +36,7 @@ from trimaran_settings.protections import BACKUP, BACKUP_KEY, forget_command
 _UNSAFE: Final = re.compile(
     r"name|(log_)?storage|wal_dir|order(\..*)?|wrappers|wrapper\..*"
     r"|authorization|authorizer\..*|auth_(callers|passwords)|auth\.(?!(simple|argon2|jwt)\.).*"
-    r"|client_cert_auth|trusted_ca_file|client_tls|frontend\.etcd\.client_(cert|crl).*"
+    r"|client_cert_(auth|optional)|trusted_ca_file|client_tls|frontend\.etcd\.client_(cert|crl).*"
 )
 
 

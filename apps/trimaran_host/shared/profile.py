@@ -23,8 +23,9 @@ _FILES: Final = {"ETCDCTL_CACERT": "ca_file", "ETCDCTL_CERT": "cert_file", "ETCD
 
 
 class Profile(NamedTuple):
-    """`files` has the arguments of `connect` for the certificates and the key."""
+    """`files` has the arguments of `connect` for the certificates and the key. `location` has an absolute path."""
 
+    location: str
     endpoints: list[str]
     files: dict[str, str]
 
@@ -55,7 +56,8 @@ def read_profile(location: str) -> Profile:
     if not (endpoints := [each.strip() for each in values.get(ENDPOINTS, "").split(",") if each.strip()]):
         raise trimaran.ConfigError(f"{file} is not a client profile: it does not set {ENDPOINTS}")
     # As in etcdctl, certificates imply TLS.
-    return Profile([f"https://{each}" if files and "://" not in each else each for each in endpoints], files)
+    urls = [f"https://{each}" if files and "://" not in each else each for each in endpoints]
+    return Profile(f"{SCHEME}{file.parent}", urls, files)
 
 
 def is_profile(folder: Path) -> bool:

@@ -24,6 +24,7 @@ from trimaran_host.shared import profile
 from trimaran_host.shared.attachment import Attachment
 from trimaran_host.shared.launch import HOSTED
 from trimaran_host.shared.plan import OPEN_TIMEOUT_S, Plan, make_plan
+from trimaran_host.shared.profile_client import ProfileConnection
 from trimaran_host.shared.read_cache import cache_reads
 from trimaran_host.shared.run_directory import RunDirectory
 
@@ -79,9 +80,7 @@ def open_store(
             _check_unused(given)
         if remote[0].lower() != profile.SCHEME:
             return connect(location, **options)
-        endpoints, files = profile.read_profile(location)
-        options |= {name: options.get(name) or path for name, path in files.items()}
-        return connect(endpoints, **options)
+        return ProfileConnection(location, options)
     plan = make_plan(location, given)
     if plan.data_dir in HOSTED:
         raise trimaran.ConfigError(

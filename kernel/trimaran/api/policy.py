@@ -5,10 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from trimaran.api.errors import ApiError
 from trimaran.api.keyrange import KeyRange, prefix_end
+
+#: The name of a task's user begins with this. No other caller may have such a name.
+TASK_PREFIX: Final = "task:"
 
 
 class Principal(NamedTuple):

@@ -139,12 +139,17 @@ class Frontend(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class TlsFiles:
-    """Paths of PEM files. `client_cert_auth` refuses clients without a certificate signed by `trusted_ca_file`."""
+    """Paths of PEM files. `client_cert_auth` refuses clients without a certificate signed by `trusted_ca_file`.
+
+    With `client_cert_optional`, a frontend may also accept clients without any. The member refuses their calls unless
+    they have a token, but the frontend must protect what it serves itself.
+    """
 
     cert_file: str = ""
     key_file: str = ""
     trusted_ca_file: str = ""
     client_cert_auth: bool = False
+    client_cert_optional: bool = False
 
 
 @dataclass(frozen=True, slots=True)

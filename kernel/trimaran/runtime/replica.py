@@ -68,7 +68,7 @@ _EXPIRE_AT_OPEN_S = 10.0
 _USUAL_LATENESS_S = 0.1
 #: Settings that are off by default, and that only the server implements.
 _FOR_THE_SERVER = (
-    *("admission", "observers", "services", "tasks"),
+    *("admission", "observers", "services", "tasks", "tiebreaker"),
     *("auto_compaction_retention", "remove_dead_members_after", "state_cache_dir", "auto_tls", "peer_auto_tls"),
 )
 _QUORUM_ADVICE = "this member waits for a quorum: start the other members"

@@ -80,8 +80,10 @@ class RemoteBackend(Backend):
     async def _in_child(self) -> RemoteBackend:
         assert self.reopening is not None
         own = cast(RemoteBackend, (await self.reopening.client()).backend)
-        if (wanted := self.reopening.endpoints) and tuple(wanted) != own.endpoints:
-            own.caller.balancer.set_endpoints(wanted.values())
+        if wanted := self.reopening.endpoints:
+            own.caller.has_own_endpoints = True
+            if tuple(wanted) != own.endpoints:
+                own.caller.balancer.set_endpoints(wanted.values())
         return own.using(self.options)
 
     async def call(self, path: str, request: bytes, *, endpoint: str | None = None) -> bytes:

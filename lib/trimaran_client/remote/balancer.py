@@ -1,4 +1,4 @@
-"""Chooses the next endpoint: round-robin over those that are connected and healthy.
+"""Chooses the next endpoint: round-robin over those that are connected and healthy, from a random start.
 
 Owns one connection and one task for each endpoint. An endpoint is skipped if it cannot be reached, has no leader, lags
 behind the others, is a learner, or has failed a call; it is used again when a status check succeeds. If no endpoint is
@@ -97,6 +97,11 @@ class Balancer:
         found = {sub.endpoint.url: sub.skip_reason for sub in self._subchannels if sub.skip_reason}
         return found | {sub.endpoint.url: str(sub.error) for sub in self._subchannels if sub.error is not None}
 
+    @property
+    def has_lost_all(self) -> bool:
+        """Whether every endpoint is skipped, or has failed to connect."""
+        return len(self.passed_over) == len(self._subchannels)
+
     def set_endpoints(self, endpoints: Iterable[ServerEndpoint]) -> None:
         """Use these endpoints from now on. Running calls at others finish; streams move."""
         wanted = {endpoint.url: endpoint for endpoint in endpoints}
@@ -106,12 +111,16 @@ class Balancer:
             if sub not in kept:
                 self._drop(sub)
         known = {sub.endpoint.url for sub in kept}
-        for url, endpoint in wanted.items():
-            if url not in known:
-                sub = Subchannel(endpoint, self.channel(endpoint), anyio.Event(), anyio.Event(), anyio.CancelScope())
-                kept.append(sub)
-                self._tasks.start_soon(self._keep, sub)
-        self._subchannels = kept
+        added = [
+            Subchannel(endpoint, self.channel(endpoint), anyio.Event(), anyio.Event(), anyio.CancelScope())
+            for url, endpoint in wanted.items()
+            if url not in known
+        ]
+        # Clients with the same list must not all use one member. An early call goes to the first that connects.
+        self._turn = int(self._random.random() * len(wanted)) if len(wanted) > 1 else 0
+        for sub in added[self._turn :] + added[: self._turn]:
+            self._tasks.start_soon(self._keep, sub)
+        self._subchannels = kept + added
         self._note_change()
 
     def channel(self, endpoint: ServerEndpoint) -> Channel:
@@ -144,7 +153,7 @@ class Balancer:
             for sub in self._subchannels:
                 sub.wanted.set()
             changed = self._changed
-            if self._subchannels and all(sub.failures > failures.get(sub, -1) for sub in self._subchannels):
+            if self._subchannels and all(sub.failures > failures.get(sub, 0) for sub in self._subchannels):
                 raise self._unreachable()
             await changed.wait()
             found = self.pick_now(tried)

@@ -101,6 +101,8 @@ class RemoteCaller:
         self.cache: CachedReads | None = None
         #: Says why the store does not serve, if the client can tell; otherwise "".
         self.find_outage: Callable[[], str] = lambda: ""
+        #: Whether the program has called `set_endpoints`.
+        self.has_own_endpoints = False
         self._closed = False
         self._login_lock = anyio.Lock()
         self._is_replacing_token = False

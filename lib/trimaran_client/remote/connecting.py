@@ -86,6 +86,10 @@ class RemoteClient(Client):
 
         Raises ValueError as `connect` does, and RuntimeError for a shared store.
         """
+        self._move_to(endpoints)
+        self._caller.has_own_endpoints = True
+
+    def _move_to(self, endpoints: str | Iterable[str]) -> None:
         self._check_may_move()
         parsed = parse_endpoints(endpoints, requires_tls=self._caller.balancer.settings.requires_tls)
         if self._reopening and self._reopening.owner.is_ancestor:
@@ -105,7 +109,7 @@ class RemoteClient(Client):
         if self._caller.balancer.settings.requires_tls:
             urls = [url for url in urls if not url.lower().startswith("http://")]
         if urls:
-            self.set_endpoints(urls)
+            self._move_to(urls)
         return tuple(urls)
 
     def _check_may_move(self) -> None:
@@ -140,7 +144,7 @@ class connect(Opening[RemoteClient]):  # noqa: N801  # used as a function: `asyn
     Args:
         endpoints: URLs ("http://host:2379", "https://...", "unix:///path"), or "host:2379";
             several as a list or separated by commas. Each gets one connection, and calls are sent to
-            them in turn. A path such as "./data" is a data directory that another process has open with
+            them in turn, from a random start. A path such as "./data" is a data directory that another process has open with
             `open_store` or `trimaran serve`.
         user, password: the user to log in as. The token is requested when needed, and renewed when a
             server rejects it.

@@ -12,10 +12,11 @@ from __future__ import annotations
 from enum import Enum, auto
 from typing import Any
 
-from trimaran.api.call import Internal
-from trimaran.api.errors import ApiError
+from trimaran.api.call import Access, Internal
+from trimaran.api.errors import ApiError, UserEmpty
 from trimaran.api.needs import Needs
 from trimaran.api.policy import Request
+from trimaran.api.services import SPECS
 from trimaran.member.access.authorization import Query, Ruling, authorize
 from trimaran.member.access.port import PolicyPort
 from trimaran.member.base.steps import Steps, Wait
@@ -78,6 +79,9 @@ class Stages:
             return incoming.refuse(Stage.VALIDATE, invalid)
         needs = incoming.describe()
 
+        if call.spec.access is Access.OPEN and _lacks_credentials(call):
+            return incoming.refuse(Stage.AUTHORIZE, UserEmpty())
+
         # Neither observers nor admission checks can refuse these.
         is_exempt = call.record is None or call.spec.is_vital or isinstance(call.outer, Internal)
         if not is_exempt and (unrecorded := _observers_refusal(call, needs)) is not None:
@@ -117,6 +121,13 @@ def validate(call: ServedCall, request: Any) -> None:
     check = call.spec.validate
     if check is not None:
         check(request, call.member.config)
+
+
+def _lacks_credentials(call: ServedCall) -> bool:
+    """A plugin's open method asks no authorizer. Unlike the login and the probes, it must not be open to the network."""
+    if not call.access.needs_credentials or call.spec.path in SPECS:
+        return False
+    return call.access.callers.principal_or_anonymous(call.outer).method == "none"
 
 
 def _observers_refusal(call: ServedCall, needs: Needs) -> ApiError | None:

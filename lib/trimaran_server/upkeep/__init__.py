@@ -14,5 +14,6 @@ corruption.py       compares the members
 absence.py          names the members that cannot be reached
 promotion.py        promotes learners
 reach.py            hands over when the leader cannot dial a member
+tiebreaker.py       hands over when a tiebreaker leads
 duties.py           starts a member's duties
 """

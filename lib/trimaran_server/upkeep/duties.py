@@ -8,7 +8,7 @@ from trimaran.hooks.log import Logger
 from trimaran.member.member import Member
 from trimaran.runtime.failure import SPLIT_ADVICE
 from trimaran.runtime.storage.stores import Stores
-from trimaran_server.upkeep import absence, auto_compaction, reach, space_alarm
+from trimaran_server.upkeep import absence, auto_compaction, reach, space_alarm, tiebreaker
 from trimaran_server.upkeep.corruption import CorruptionCheck
 from trimaran_server.upkeep.promotion import Promoter
 from trimaran_server.upkeep.schedule import Schedule
@@ -23,6 +23,7 @@ def begin_duties(member: Member, corruption: CorruptionCheck, stores: Stores, lo
     auto_compaction.start(member, schedule)
     space_alarm.start(member)
     reach.start(member)
+    tiebreaker.start(member)
     absence.start(member, log)
     Promoter(member).start()
     corruption.start(schedule)

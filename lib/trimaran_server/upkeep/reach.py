@@ -6,9 +6,11 @@ Invariant: the successor's reach is a proper superset of the leader's, so a last
 
 from __future__ import annotations
 
+from collections.abc import Generator
 from functools import partial
+from typing import Any
 
-from trimaran.member.base.steps import Steps, run
+from trimaran.member.base.steps import Steps, Wait, run
 from trimaran.member.member import Member
 from trimaran.member.parts.peer_rpc_codec import PeerMethod
 from trimaran.member.waits import later, serve_peers
@@ -26,6 +28,12 @@ def _reach(member: Member) -> Steps:
     return b" ".join(b"%x" % peer for peer, response in responses.items() if isinstance(response, bytes))
 
 
+def ask_reaches(member: Member) -> Generator[Wait, Any, dict[int, set[bytes]]]:
+    """The reach of each member that responds, including this one."""
+    responses = yield partial(ask_all, member, PeerMethod.REACH, b"", 2 * member.config.election_s)
+    return {peer: set(response.split()) for peer, response in responses.items() if isinstance(response, bytes)}
+
+
 def _unlinked(member: Member) -> set[bytes]:
     linked = {member.id, *member.linked_since}
     return {b"%x" % each.id for each in member.machine.members.all() if each.id not in linked}
@@ -41,8 +49,7 @@ def _watch(member: Member) -> Steps:
 
 def _compare(member: Member, consensus: Consensus) -> Steps:
     term, commit = consensus.term, consensus.commit
-    responses = yield partial(ask_all, member, PeerMethod.REACH, b"", 2 * member.config.election_s)
-    reaches = {peer: set(response.split()) for peer, response in responses.items() if isinstance(response, bytes)}
+    reaches = yield from ask_reaches(member)
     yield later(member, member.config.election_s)  # a member that has just started may be linked by then
     status = member.order.status()
     if not member.is_leader or status.term != term or status.transferee or member.id not in reaches:

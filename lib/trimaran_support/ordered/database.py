@@ -29,6 +29,7 @@ class Database(Protocol):
         """Open the database in `folder`, which may run the library's recovery.
 
         Create it only if the folder is empty: a library that has lost one of its files may otherwise delete the rest.
+        If the plugin has an `options_type`, its options are a second argument.
         """
 
     def write(self, changes: Mapping[bytes, bytes | None]) -> None:

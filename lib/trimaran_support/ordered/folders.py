@@ -65,13 +65,13 @@ def _translated(kind: type[Database], path: Path) -> Iterator[None]:
 class _Folder:
     """An open database. Its users are the store and each view; the last one closes it."""
 
-    def __init__(self, kind: type[Database], path: Path, log: Logger) -> None:
+    def __init__(self, kind: type[Database], path: Path, arguments: Sequence[object], log: Logger) -> None:
         self.path, self._kind, self._log = path, kind, log
         #: Whether the last user also deletes it.
         self.is_obsolete = False
         self._users, self._lock = 1, threading.Lock()
         with self.errors():
-            self.database = kind(path)
+            self.database = kind(path, *arguments)
 
     def errors(self) -> AbstractContextManager[None]:
         return _translated(self._kind, self.path)
@@ -96,14 +96,16 @@ class _Folder:
 class Folders:
     """No folder is created or deleted before the first write. `view` and `file_bytes` work on any thread, during a write."""
 
-    def __init__(self, name: str, kind: type[Database], options: StorageOptions) -> None:
+    def __init__(self, name: str, kind: type[Database], options: StorageOptions, arguments: Sequence[object]) -> None:
+        """`kind` is called with a folder and the `arguments`."""
+        self._arguments = arguments
         self._name, self._kind, self._directory, self._log = name, kind, options.data_dir, options.log
         self._pointer = self._directory / f"{name}.current"
         #: Guards the switch to another folder against a view that is being opened.
         self._lock = threading.Lock()
         self._has_tidied = self._has_failed = self._is_closed = False
         with _translated(kind, self._pointer):
-            self._live = _Folder(kind, self._read_pointer(), self._log) if self._pointer.exists() else None
+            self._live = _Folder(kind, self._read_pointer(), arguments, self._log) if self._pointer.exists() else None
         if self._live is None and (found := self._found()):  # or a crash has interrupted the first write
             self._log.warning("storage_pointer_missing", file=str(self._pointer), next_step=_advice(found))
 
@@ -213,7 +215,7 @@ class Folders:
             with _translated(self._kind, path):
                 path.mkdir(0o700)
             on_failure.callback(shutil.rmtree, path, ignore_errors=True)
-            new = _Folder(self._kind, path, self._log)
+            new = _Folder(self._kind, path, self._arguments, self._log)
             on_failure.callback(new.release)
             for batch in _batches(rows):
                 with new.errors():

@@ -7,10 +7,9 @@ from contextlib import ExitStack, closing
 from itertools import chain, islice
 from typing import Final
 
-from trimaran.hooks.storage import StorageCorruptError, StorageError, StorageOptions, StoreSize
+from trimaran.hooks.storage import StorageCorruptError, StorageError, StoreSize
 from trimaran.mvcc.batch import WriteBatch
 from trimaran.mvcc.revision import Revision
-from trimaran_support.ordered.database import Database
 from trimaran_support.ordered.folders import Folders
 from trimaran_support.ordered.rows import (
     PAIRS,
@@ -97,8 +96,8 @@ class _Usage:
 
 
 class OrderedState:
-    def __init__(self, name: str, kind: type[Database], encoding: Encoding, options: StorageOptions) -> None:
-        self._folders, self._encoding, self._usage = Folders(name, kind, options), encoding, _Usage()
+    def __init__(self, folders: Folders, encoding: Encoding) -> None:
+        self._folders, self._encoding, self._usage = folders, encoding, _Usage()
         try:
             self._count()
         except BaseException:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from trimaran_policy.roles import Role, Rule, quoted
+from trimaran_policy.roles import USER, Role, Rule, quoted
 from trimaran_support.literals import mistake_in
 
 
@@ -46,13 +46,12 @@ def _name_mistakes(role: Role) -> Iterator[tuple[str, str]]:
 def _rule_mistakes(role: Role, rules: Sequence[Rule]) -> Iterator[tuple[str, str]]:
     for rule in rules:
         key = rule.start.decode()
-        if key not in role.literal and (mistake := mistake_in(key)):
+        if key not in role.literal and (mistake := mistake_in(key.replace(USER, "user"))):
             yield key, f"{rule.text} {mistake}"
 
 
 def _directories(role: Role) -> Iterator[tuple[str, str]]:
     for rule in role.deny:
         key = rule.start.decode()
-        is_one_key = rule.end == rule.start + b"\0"
-        if key not in role.literal and is_one_key and key.endswith("/"):
+        if key not in role.literal and rule.is_one_key and key.endswith("/"):
             yield key, f"{rule.text} does not cover the keys under it: write prefix instead of key"

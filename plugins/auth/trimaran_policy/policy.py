@@ -6,19 +6,19 @@ Snapshot, and one who is denied all keys is denied every admin call: it could cr
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from trimaran.api.keyrange import KeyRange
 from trimaran.hooks.policy import Action, Decision, Principal, Verb, allow, deny
 from trimaran_policy.index import RuleIndex
-from trimaran_policy.roles import CLASSES, Role, digest
+from trimaran_policy.roles import CLASSES, Role, Rule, digest
 
 #: The number of users whose roles are cached.
 CACHED_USERS_MAX: Final = 4096
 #: The number of rules that a reason lists if a range needs several.
 _RULES_SHOWN: Final = 3
-_SNAPSHOT: Final = "/etcdserverpb.Maintenance/Snapshot"
+SNAPSHOT: Final = "/etcdserverpb.Maintenance/Snapshot"
 
 
 class _Bound(NamedTuple):
@@ -29,6 +29,8 @@ class _Bound(NamedTuple):
     call: Decision | None
     admin: Decision | None
     snapshot: Decision | None
+    #: The allow rules that name the caller, by verb; None if it has none.
+    own: Mapping[Verb, RuleIndex] | None = None
 
 
 class Policy:
@@ -58,9 +60,12 @@ class Policy:
             # A role that only denies must not grant anything.
             if role.admin or role.allow or not (role.deny or role.denies_admin):
                 self._calls[number] = allow(f"role {role.name}")
-        reading = _index(roles, allowed=True, write=False), _index(roles, allowed=False, write=False)
-        writing = _index(roles, allowed=True, write=True), _index(roles, allowed=False, write=True)
-        self._indexes = {Verb.READ: reading, Verb.WATCH: reading, Verb.WRITE: writing}
+        allowed = [(number, role, rule) for number, role in enumerate(roles) for rule in role.allow]
+        denied = [(number, role, rule) for number, role in enumerate(roles) for rule in role.deny]
+        allowing = _by_verb([each for each in allowed if not each[2].is_personal], allowed=True)
+        denying = _by_verb(denied, allowed=False)
+        self._indexes = {verb: (allowing[verb], denying[verb]) for verb in allowing}
+        self._personal = [each for each in allowed if each[2].is_personal]
         self._embedded = self._bind(frozenset(), self._by_class["embedded"])
         self._anonymous = self._bind(frozenset(), self._by_class["anonymous"])
         self._cache: dict[str, _Bound] = {}
@@ -74,15 +79,17 @@ class Policy:
         if indexes is None:
             if verb == Verb.CALL:
                 return bound.call
-            return bound.snapshot if rpc == _SNAPSHOT else bound.admin
+            return bound.snapshot if rpc == SNAPSHOT else bound.admin
         allowing, denying = indexes
         roles = bound.roles
         if not range_end:
-            return (denying.roles and denying.at(key, roles)) or allowing.at(key, roles)
+            decision = (denying.roles and denying.at(key, roles)) or allowing.at(key, roles)
+            return decision or (bound.own[verb].at(key, roles) if bound.own else None)
         low, high = KeyRange(key, range_end).bounds
         if high is not None and high <= low:  # it has no keys; as with stored roles, all between its bounds counts
             low, high = high, low + b"\0"
-        return denying.touching(low, high, roles) or _joined(allowing.covering(low, high, roles))
+        decision = denying.touching(low, high, roles) or _joined(allowing.covering(low, high, roles))
+        return decision or (_joined(bound.own[verb].covering(low, high, roles)) if bound.own else None)
 
     def _look_up(self, principal: Principal) -> _Bound:
         name, groups = principal.name, principal.groups
@@ -97,6 +104,7 @@ class Policy:
             roles = [*self._by_class["authenticated"], *self._by_user.get(name, ())]
             roles += [role for group in groups for role in self._by_group.get(group, ())]
             bound = self._bind(groups, roles)
+            bound = bound._replace(own=self._own_rules(name, bound.roles))
         if name:
             if len(self._cache) >= CACHED_USERS_MAX:
                 del self._cache[next(iter(self._cache))]
@@ -109,6 +117,12 @@ class Policy:
         admin = denial or _first(self._admins, ordered)
         snapshot = denial or self._snapshot_denial(held) or admin
         return _Bound(groups, held, _first(self._calls, ordered), admin, snapshot)
+
+    def _own_rules(self, name: str, roles: frozenset[int]) -> Mapping[Verb, RuleIndex] | None:
+        if not (name and name.isprintable()) or "/" in name:  # a/b would get keys of a
+            return None
+        rules = [(number, role, rule.for_user(name)) for number, role, rule in self._personal if number in roles]
+        return _by_verb(rules, allowed=True) if rules else None
 
     def _lockout(self, roles: frozenset[int]) -> Decision | None:
         """A denial if the roles may neither read nor write any key. Only the empty prefix contains the empty key."""
@@ -126,13 +140,12 @@ def _first(decisions: dict[int, Decision], roles: Sequence[int]) -> Decision | N
     return next((decisions[role] for role in roles if role in decisions), None)
 
 
-def _index(roles: Sequence[Role], *, allowed: bool, write: bool) -> RuleIndex:
-    return RuleIndex(
-        (number, rule, Decision(allowed, f"role {role.name}: {rule.text}"))
-        for number, role in enumerate(roles)
-        for rule in (role.allow if allowed else role.deny)
-        if (rule.write if write else rule.read)
-    )
+def _by_verb(rules: Iterable[tuple[int, Role, Rule]], *, allowed: bool) -> dict[Verb, RuleIndex]:
+    """Index the rules, each of which comes with its role and that role's number."""
+    decided = [(number, rule, Decision(allowed, f"role {role.name}: {rule.text}")) for number, role, rule in rules]
+    reading = RuleIndex(each for each in decided if each[1].read)
+    writing = RuleIndex(each for each in decided if each[1].write)
+    return {Verb.READ: reading, Verb.WATCH: reading, Verb.WRITE: writing}
 
 
 def _joined(decisions: Sequence[Decision]) -> Decision | None:

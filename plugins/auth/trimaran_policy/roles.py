@@ -16,16 +16,31 @@ from trimaran_support.text import NotTextError, invisible_note, text_of
 CLASSES: Final = ("authenticated", "anonymous", "embedded")
 _ROLE_KEYS: Final = ("users", "groups", *CLASSES, "admin", "allow", "deny", "literal")
 _ACCESS: Final = ("read", "write", "readwrite")
+#: In an allow rule, it stands for the caller's name.
+USER: Final = "{user}"
 
 
 class Rule(NamedTuple):
-    """Covers the keys in [start, end); `end` is None if there is no upper bound. `text` describes the rule."""
+    """Covers the keys in [start, end); `end` is None if there is no upper bound. `text` describes the rule.
+
+    If it `is_personal`, `start` has the placeholder USER, and only `for_user` gives its keys.
+    """
 
     start: bytes
     end: bytes | None
     read: bool
     write: bool
     text: str
+    is_personal: bool = False
+
+    @property
+    def is_one_key(self) -> bool:
+        return self.end == self.start + b"\0"
+
+    def for_user(self, name: str) -> Rule:
+        key = self.start.replace(USER.encode(), name.encode())
+        start, end = KeyRange(key, b"" if self.is_one_key else prefix_end(key)).bounds
+        return self._replace(start=start, end=end, is_personal=False)
 
 
 class Role(NamedTuple):
@@ -144,9 +159,24 @@ def _rule(value: object, effect: str, where: str, literal: Sequence[str]) -> Rul
         raise ValueError(f'prefix of {where} ends in "*", but there are no wildcards: write {quoted(text.rstrip("*"))}')
     if access not in _ACCESS:
         raise ValueError(f'access of {where} must be "read", "write" or "readwrite"')
+    is_personal = USER in text and text not in literal
+    if is_personal:
+        _check_placeholder(text, kind, effect, where)
     key = text.encode()
     start, end = KeyRange(key, prefix_end(key) if kind == "prefix" else b"").bounds
-    return Rule(start, end, access != "write", access != "read", f"{effect} {access} on {kind} {quoted(text)}")
+    described = f"{effect} {access} on {kind} {quoted(text)}{' of each user' * is_personal}"
+    return Rule(start, end, access != "write", access != "read", described, is_personal)
+
+
+def _check_placeholder(text: str, kind: str, effect: str, where: str) -> None:
+    as_written = f"If it is meant as written, give the role literal = [{quoted(text)}]"
+    if effect == "deny":  # it would not apply to every name, nor on a member of 0.8
+        raise ValueError(f"{kind} of {where} has {USER}, which only allow rules take. {as_written}")
+    closed = f"{text}/" if kind == "key" else text
+    if USER in closed.replace(f"{USER}/", "/"):
+        raise ValueError(
+            f'{kind} of {where} needs a "/" after {USER}, or the user a would get the keys of ab. {as_written}'
+        )
 
 
 def quoted(text: str) -> str:

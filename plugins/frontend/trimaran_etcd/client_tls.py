@@ -81,6 +81,11 @@ class ClientPipe(TlsPipe):
         #: Returns why an accepted client has been revoked since, or "". None without a revocation list.
         self.revocation: Callable[[], str] | None = None
 
+    @property
+    def has_withheld_certificate(self) -> bool:
+        """Whether the client was asked for a certificate, and has sent none."""
+        return self._object.context.verify_mode != ssl.CERT_NONE and not self.certificate
+
     def refusal(self) -> str:
         """Why the client is refused after the handshake, or "" if it is accepted."""
         rules, certificate = self._rules, self.certificate
@@ -149,7 +154,12 @@ def _make(
     context.set_alpn_protocols(protocols)
     if files.trusted_ca_file or files.client_cert_auth:
         require_verified_chains()
-        context.verify_mode = ssl.CERT_REQUIRED
+        if files.client_cert_optional and (rules.client_cert_allowed_hostname or rules.client_cert_allowed_cn):
+            raise TlsFileError(
+                "--client-cert-optional cannot be combined with --client-cert-allowed-cn or --client-cert-allowed-hostname, "
+                "because a client without a certificate has no name to check"
+            )
+        context.verify_mode = ssl.CERT_OPTIONAL if files.client_cert_optional else ssl.CERT_REQUIRED
         # OpenSSL's two tickets take a quarter of such a handshake. Without any, a client that uses Nagle's algorithm
         # would wait for a delayed ACK before its first request.
         context.num_tickets = 1

@@ -318,7 +318,14 @@ class EtcdFrontend:
         metrics = SiteMetrics(self._calls, self._checks, self._exposition.text)
         site = partial(Site, self._served, self._context, self._origins, date=Dates(), metrics=metrics)
         for_clients = partial(site, options.enable_grpc_gateway, self._pages)
-        return Sites(for_clients(), for_clients(hosts=options.hosts), site(gateway=False, probes_only=True))
+        for_probes = partial(site, gateway=False, probes_only=True)
+        return Sites(
+            secure=for_clients(),
+            plain=for_clients(hosts=options.hosts),
+            probes=for_probes(),
+            public=for_clients(is_public=True),
+            public_probes=for_probes(is_public=True),
+        )
 
     # ---- metrics
 

@@ -417,7 +417,12 @@ class ClientWire:
 
     @property
     def _site(self) -> Site:
-        return self._shared.sites.plain if self._tls is None else self._shared.sites.secure
+        sites, tls = self._shared.sites, self._tls
+        if tls is not None and tls.has_withheld_certificate:
+            return sites.public_probes if self._serves is Serves.METRICS else sites.public
+        if self._serves is Serves.METRICS:
+            return sites.probes
+        return sites.plain if tls is None else sites.secure
 
     @property
     def _limits(self) -> Limits:
@@ -442,7 +447,7 @@ class ClientWire:
                 self._break()  # HTTP has its own ports; other clients would not understand a response
                 return
             self._http1 = http1 = Http1Connection(
-                shared.sites.probes if self._serves is Serves.METRICS else self._site,
+                self._site,
                 shared.usage,
                 self._on_output,
                 now,

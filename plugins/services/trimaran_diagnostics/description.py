@@ -58,6 +58,7 @@ _METRICS: Final = _COUNTERS | {
     "trimaran_repairing",
     "trimaran_repairs_total",
     "trimaran_policy_rules_info",
+    "trimaran_task_failing",
     "trimaran_writes_stalled",
 }
 

@@ -105,10 +105,8 @@ def test_doctor_leaves_no_warning_in_the_logs_of_a_healthy_cluster(folder):
         reader.run("trimaran cluster init prod")
         reader.start("trimaran cluster run prod", "...\nReady. ...\n")
         reader.run(". prod/client/env; eventually 'trimaran doctor'")
-        # A member may refuse a peer while the cluster bootstraps.
-        sizes = {path: path.stat().st_size for path in folder.glob("prod/*/member.log")}
         reader.run("trimaran doctor")
-    logs = [path.read_bytes()[size:].decode() for path, size in sizes.items()]
+    logs = [path.read_text() for path in folder.glob("prod/*/member.log")]
     assert [re.findall(".*(?:tls_failed|peer_refused).*", log) for log in logs] == [[]] * 3
 
 

@@ -30,9 +30,15 @@ _LeaseKeys = Sequence[Sequence[bytes]]
 
 
 class AccessControl:
-    """`chain` decides if `enforces` is true. It is then more than the stored roles, and applies without `auth enable`."""
+    """`chain` decides if `enforces` is true. It is then more than the stored roles, and applies without `auth enable`.
 
-    def __init__(self, member: Member, callers: CallerResolver, chain: Chain) -> None:
+    `needs_credentials`: clients may connect without a certificate, so the chain begins by denying anonymous callers.
+    """
+
+    def __init__(
+        self, member: Member, callers: CallerResolver, chain: Chain, *, needs_credentials: bool = False
+    ) -> None:
+        self.needs_credentials = needs_credentials
         self.member = member
         self.callers = callers
         self.chain = chain

@@ -11,7 +11,7 @@ from typing import Final, Protocol
 
 from trimaran.api.call import AsTask, Call, InProcess
 from trimaran.api.errors import ApiError, AuthOldRevision, InvalidAuthToken, PermissionDenied
-from trimaran.api.policy import Principal
+from trimaran.api.policy import TASK_PREFIX, Principal
 from trimaran.member.access.auth_port import AuthPort
 from trimaran.member.member import Member
 from trimaran.state.auth import MEMBER, NAME_BYTES_MAX, NOBODY, Who
@@ -72,9 +72,9 @@ class CallerResolver:
         if field is not None:
             return self._verify(field, call.peer).who
         if isinstance(call, AsTask):
-            return MEMBER if call.needs_no_role else Who(_short(call.user), auth.revision)
+            return MEMBER if call.needs_no_role else Who(call.user, auth.revision)
         user = self.port.identify(call)
-        return NOBODY if not user else Who(_short(user), auth.revision)
+        return NOBODY if not user else Who(_checked(user), auth.revision)
 
     def principal(self, call: Call) -> Principal:
         """The caller as plugins see it, whether or not auth is on. Raises like `who`."""
@@ -88,7 +88,7 @@ class CallerResolver:
         user = self.port.identify(call)
         if not user:
             return Principal("", _NO_GROUPS, "none", call.peer)
-        return Principal(_short(user), self.port.groups_of_caller(call), "connection", call.peer)
+        return Principal(_checked(user), self.port.groups_of_caller(call), "connection", call.peer)
 
     def principal_or_anonymous(self, call: Call) -> Principal:
         """A caller with invalid credentials is anonymous here. Its authorization reports the error."""
@@ -144,11 +144,11 @@ class CallerResolver:
     def _bearer(self, user: str, given_at: int) -> Who:
         revision = self._member.machine.auth.revision
         if self.port.tokens_survive:
-            return Who(_short(user), revision)
+            return Who(_checked(user), revision)
         # Such a token cannot be revoked. So any auth change invalidates it.
         if given_at < revision:
             raise AuthOldRevision
-        return Who(_short(user), given_at)
+        return Who(_checked(user), given_at)
 
     # Changes of permissions.
 
@@ -190,8 +190,10 @@ def _token(field: str) -> str:
     return field[len(_BEARER) :].strip() if field[: len(_BEARER)].lower() == _BEARER else field
 
 
-def _short(user: str) -> str:
-    """Raises PermissionDenied for a name longer than any user's: it would not fit into a log entry."""
+def _checked(user: str) -> str:
+    """Raises PermissionDenied for a task's name, and for one that is too long for a log entry."""
+    if user.startswith(TASK_PREFIX):
+        raise PermissionDenied
     if len(user) > NAME_BYTES_MAX // 4 and len(user.encode(errors="replace")) > NAME_BYTES_MAX:
         raise PermissionDenied
     return user

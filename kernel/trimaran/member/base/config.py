@@ -40,6 +40,8 @@ class SharedSettings:
     stream_max_age_s: float = 0.0
     #: It drops history for a write that does not fit, unless it `keeps_history`.
     auto_compact_when_full: bool = True
+    #: It votes, but hands the leadership on.
+    tiebreaker: bool = False
     #: An embedded or shared store, which has no operator and is often closed. No setting changes this.
     is_embedded: bool = False
     #: The retention was set to 0, so the member never compacts automatically.

@@ -17,6 +17,7 @@ from typing import Any, Final, Self, TypeVar
 import trio
 
 from trimaran.api.errors import Stopped
+from trimaran.api.policy import Action, Decision, Principal, deny
 from trimaran.hooks.loader import AUTHORIZER, PluginError, PluginKind, Plugins, make_options
 from trimaran.hooks.log import Logger
 from trimaran.hooks.policy import AdmissionCheck, Authorizer, Observer, StoreView
@@ -61,7 +62,7 @@ class Policies:
         self.collectors: list[tuple[str, Collect]] = []
         self._token = trio.lowlevel.current_trio_token()
         self._links: list[Link] = []
-        self.enforces = False
+        self.enforces = self._needs_credentials = False
         self._chain: Chain | None = None
         self._agreements: list[Agreement] = []
         self._run_outside_turn: Arrive = lambda work: work()
@@ -82,7 +83,8 @@ class Policies:
                 await self._close()
 
     def _open(self, config: NodeConfig, plugins: Plugins) -> None:
-        self.enforces = list(config.authorization) != [RBAC]
+        self._needs_credentials = config.client_tls.client_cert_optional
+        self.enforces = self._needs_credentials or list(config.authorization) != [RBAC]
         try:
             for each in self._opened(config, plugins, AUTHORIZER, config.authorization, Authorizer):
                 self._links.append(Link(*each))  # one at a time, for the context of the next
@@ -130,12 +132,13 @@ class Policies:
         """Attach the plugins to their member. Call this once."""
         self.store.member, self._run_outside_turn = member, arrive
         callers = CallerResolver(member, auth, self.system.monotonic)
-        self._chain = Chain(member, callers, self, self._links, enforces=self.enforces)
+        first = [Link("client-cert-optional", Authorizer(_deny_anonymous, inline=True))] * self._needs_credentials
+        self._chain = Chain(member, callers, self, first + self._links, enforces=self.enforces)
         self._agreements = [
             Agreement(member, PeerMethod.POLICY, lambda: self.summary),
             Agreement(member, PeerMethod.POLICY_RULES, self._rules_summary),
         ]
-        return AccessControl(member, callers, self._chain)
+        return AccessControl(member, callers, self._chain, needs_credentials=self._needs_credentials)
 
     def _rules_summary(self) -> str:
         return "rules=" + ",".join(f"{plugin}:{digest}" for plugin, digest in sorted(self.rules.items()))
@@ -256,6 +259,11 @@ class Policies:
             failures = dict.fromkeys([*(link.name for link in self._links), *checks], 0) | self._failures
             text = "Times that a plugin raised, timed out or returned an invalid result."
             yield labelled(FamilyKind.COUNTER, "trimaran_policy_plugin_failures_total", text, "plugin", failures)
+
+
+def _deny_anonymous(principal: Principal, _action: Action) -> Decision | None:
+    """Takes the place of the TLS handshake, which kept out callers without a certificate whatever the rules allowed."""
+    return deny("the caller has neither a certificate nor a token") if principal.method == "none" else None
 
 
 def _check_arguments(kind: PluginKind, function: Callable[..., Any]) -> None:

@@ -197,6 +197,10 @@ class NodeConfig(SharedSettings):
             )
         if self.client_tls.client_cert_auth and not self.client_tls.trusted_ca_file:
             raise ConfigError("--client-cert-auth needs --trusted-ca-file: the CA that signs the clients' certificates")
+        if self.client_tls.client_cert_optional and not self.client_tls.client_cert_auth:
+            raise ConfigError(
+                "--client-cert-optional needs --client-cert-auth, which makes a certificate name its user"
+            )
         if self.initial_cluster_state not in (NEW, EXISTING, AUTO):
             raise ConfigError(
                 f"--initial-cluster-state is {self.initial_cluster_state!r}; it must be {NEW}, {EXISTING} or {AUTO}"

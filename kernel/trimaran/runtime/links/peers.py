@@ -136,6 +136,8 @@ class Peers:
         #: The peers that may ask to join even while they are not members.
         self._listed = list(self._known) if config.initial_cluster_state == AUTO else []
         self._inbox: Inbox | None = None
+        #: Until then, a link's handshake may have begun before the members were loaded.
+        self._early_links_until = 0.0
         self._own = self._cluster = 0
         #: The incarnation of the data directory; set during startup.
         self.incarnation = 0
@@ -192,6 +194,7 @@ class Peers:
     def attach(self, inbox: Inbox, own: int, cluster: int) -> None:
         """The member is ready: deliver incoming messages to `inbox`."""
         self._inbox, self._own, self._cluster = inbox, own, cluster
+        self._early_links_until = trio.current_time() + _handshake_s(self._config)
         for peer in self._peers.values():
             self._begin(peer)
 
@@ -382,6 +385,8 @@ class Peers:
                 self.on_dialed(greeting)
                 await link.send([bytes([GreetingResult.REFUSED]) + b"it has no data, and is waiting to join"])
             raise LinkError("this member is still starting")
+        if self._is_too_early(link, greeting):  # a real member dials again, and an impostor is refused then
+            raise LinkError("this member was still starting")
         result, reason = inbox.check_sender(greeting, link.proved)
         asked = result is GreetingResult.WELCOME and greeting.purpose is Purpose.MEMBERS
         peer = self._peers.get(greeting.sender)
@@ -406,6 +411,11 @@ class Peers:
                 await self._listen(link, greeting, inbox)
             finally:
                 del self._accepted[scope]
+
+    def _is_too_early(self, link: Link, greeting: Greeting) -> bool:
+        """Whether the transport may have compared the sender's proof with an incomplete list of members."""
+        is_unproved = link.proved is not None and greeting.sender not in link.proved
+        return is_unproved and greeting.sender in self._peers and trio.current_time() < self._early_links_until
 
     async def _welcome_newcomer(self, link: Link) -> None:
         if self.on_join is None:
@@ -495,6 +505,10 @@ class Peers:
         self._inbox.not_understood(str(error))
 
 
+def _handshake_s(config: NodeConfig) -> float:
+    return min(HANDSHAKE_S, max(1.0, 2 * config.election_timeout_s))
+
+
 def _open_transport(
     config: NodeConfig,
     plugins: Plugins,
@@ -520,7 +534,7 @@ def _open_transport(
             known=peers.known,
             page=peers.page,
             tls=config.peer_tls,
-            handshake_s=min(HANDSHAKE_S, max(1.0, 2 * config.election_timeout_s)),
+            handshake_s=_handshake_s(config),
             message_bytes_max=MESSAGE_BYTES_MAX,
             options=options,
             own_urls=[canonical(own) for own in config.initial_advertise_peer_urls if scheme_of(own) == scheme],

@@ -9,6 +9,7 @@ from typing import Final
 import trio
 
 from trimaran.api import errors
+from trimaran.api.policy import TASK_PREFIX
 from trimaran.runtime.base.config import RBAC
 from trimaran_server.node import Node
 
@@ -20,7 +21,7 @@ _DENIAL_INTERVAL_S: Final = 60.0
 
 class Reports:
     def __init__(self, node: Node, name: str) -> None:
-        self.user = f"task:{name}"
+        self.user = TASK_PREFIX + name
         self.failures = 0
         self._node = node
         self._name = name

@@ -70,6 +70,12 @@ class Runner:
         #: Cancels the current wait, when the task should no longer run here.
         self._waiting = trio.CancelScope()
         self._is_dismissed = False
+        #: After a failure: when the next run will have lasted for STEADY_S.
+        self._failing_until = -math.inf
+
+    @property
+    def is_failing(self) -> bool:
+        return self._node.replica.now() < self._failing_until
 
     def stop(self) -> None:
         self._is_stopping = True
@@ -132,6 +138,7 @@ class Runner:
             began = trio.current_time()
             log.info("task_started", task=self.name)
             error = await self._run_once(self.task)
+            self._failing_until = -math.inf
             if error is None:
                 log.info("task_stopped" if self._is_dismissed else "task_finished", task=self.name)
                 return
@@ -142,8 +149,10 @@ class Runner:
                 backoff.reset()
             delay_s = backoff.next_wait()
             self.reports.failed(error, restart_in_s=delay_s)
+            self._failing_until = self._node.replica.now() + delay_s + STEADY_S
             with self._until_dismissed():
                 await trio.sleep(delay_s)
+        self._failing_until = -math.inf
 
     async def _run_once(self, task: Task, limit_s: float = math.inf) -> BaseException | None:
         run = _Run(CallerCalls(self._node, self._node.pipeline, self._caller))

@@ -46,6 +46,12 @@ class TaskSet:
             {each.name: int(each.is_running) for each in self._runners},
         )
         yield _per_task(
+            FamilyKind.GAUGE,
+            "trimaran_task_failing",
+            "Whether the task has failed on this member, and has not run for 30 s since.",
+            {each.name: int(each.is_failing) for each in self._runners},
+        )
+        yield _per_task(
             FamilyKind.COUNTER,
             "trimaran_task_failures_total",
             "Runs of the task that ended with an exception.",

@@ -72,11 +72,13 @@ class Site:
         metrics: SiteMetrics | None = None,
         probes_only: bool = False,
         hosts: Collection[str] = (),
+        is_public: bool = False,
     ) -> None:
         """Without `gateway` there are only pages. `pages` are from plugins.
 
         `date` returns the Date header of a response, or "" for none. Without `metrics`, /metrics is empty.
         `probes_only` serves only /metrics and the health pages. If there are `hosts`, a request's Host must be one of them.
+        A site that `is_public` refuses /metrics and /debug/vars, which only a client's certificate protects.
         """
         metrics = metrics or SiteMetrics(CallMetrics(), CheckMetrics(), lambda: b"")
         self._counted = metrics
@@ -99,6 +101,7 @@ class Site:
             HEALTH: self._health,
             METRICS: self._metrics,
             **dict.fromkeys(CHECKS, self._health),
+            **(dict.fromkeys((METRICS, VARIABLES), _needs_certificate) if is_public else {}),
         }
 
     def open(self, request: Request, sink: ResponseSink) -> Exchange:
@@ -183,11 +186,16 @@ class Site:
 
 
 class Sites(NamedTuple):
-    """For a client port with TLS, for one without, and for --listen-metrics-urls."""
+    """For a client port with TLS, for one without, and for --listen-metrics-urls.
+
+    The public ones are for clients that have withheld an optional certificate.
+    """
 
     secure: Site
     plain: Site
     probes: Site
+    public: Site
+    public_probes: Site
 
 
 def command_line(words: Sequence[str]) -> Sequence[str]:
@@ -225,6 +233,10 @@ def _redirect(sink: ResponseSink, request: Request, fields: Fields, path: str) -
         return FixedResponse(sink, 307, location, b"")
     text = f'<a href="{escape(target)}">Temporary Redirect</a>.\n\n'
     return FixedResponse(sink, 307, (("content-type", "text/html; charset=utf-8"), *location), text.encode())
+
+
+def _needs_certificate(request: Request, sink: ResponseSink, fields: Fields) -> Exchange:
+    return _text(sink, 403, fields, f"{request.path} needs a client certificate\n")
 
 
 def _text(sink: ResponseSink, status: int, fields: Fields, text: str) -> FixedResponse:

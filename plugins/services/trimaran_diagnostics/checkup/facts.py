@@ -124,6 +124,7 @@ class Reading:
     earlier: Earlier | None = None
     clock: Clock | None = None
     backup: Backup | None = None
+    failing_tasks: Sequence[str] = ()
     settings: Mapping[str, str] = field(default_factory=dict)
     certificates: Sequence[Certificate] = ()
     listeners: Sequence[Listener] = ()

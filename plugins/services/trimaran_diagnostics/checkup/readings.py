@@ -80,6 +80,7 @@ def from_metrics(metrics: Metrics, at: float, member_time: float) -> Reading:
         uptime_s=None if started is None else max(member_time - started, 0),
         counters=_counters(metrics),
         backup=_backup(metrics, member_time),
+        failing_tasks=[_text(labels["task"]) for labels, value in metrics.samples("trimaran_task_failing") if value],
         settings=_settings(metrics),
     )
 

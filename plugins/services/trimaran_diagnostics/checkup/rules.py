@@ -374,6 +374,15 @@ def _backup(facts: Facts) -> Iterator[Finding]:
             yield Finding(Severity.CRITICAL, "the backup is stale", evidence, step)
 
 
+def _tasks(facts: Facts) -> Iterator[Finding]:
+    """The backup has its own check."""
+    for task in sorted({name for each in facts.members for name in each.last.failing_tasks} - {"backup"}):
+        members = [each for each in facts.members if task in each.last.failing_tasks]
+        evidence = f"its last run on {_names(members)} failed, and none has lasted for 30 s since"
+        step = "fix what task_failed or task_denied in that member's log reports"
+        yield Finding(Severity.WARNING, f"the task {task} is failing", evidence, step)
+
+
 # -- configuration
 
 
@@ -495,6 +504,7 @@ CHECKS: Final[Mapping[str, Callable[[Facts], Iterable[Finding]]]] = {
     "endpoints": _endpoints,
     "quota": _quota,
     "backup": _backup,
+    "tasks": _tasks,
     "comparison": _comparison,
     "repairs": _repairs,
     "behind": _behind,

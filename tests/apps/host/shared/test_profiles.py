@@ -51,6 +51,7 @@ def env(tmp_path, monkeypatch):
 def test_copied_profile_is_parsed_and_never_run(env, saved):
     env.write_bytes(saved(env.read_text()))
     assert read_profile("profile://my shop") == (
+        f"profile://{env.parent}",
         ENDPOINTS,
         {key: str(env.parent / name) for key, name in FILES.items()},
     )

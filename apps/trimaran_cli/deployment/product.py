@@ -1,0 +1,189 @@
+"""Reads the file of `cluster init --config-file`, and rewrites its settings for a member's folder.
+
+Invariant: each path in the result is absolute, or at the top of the member's folder, from where `add-member` copies it.
+Raises ConfigError, ConfigFileError, PluginError and OSError.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from functools import partial
+from pathlib import Path
+from typing import Any, Final
+
+from trimaran.node import ConfigError, NodeConfig
+from trimaran_cli.deployment.directory import read_text
+from trimaran_cli.deployment.existing import read_toml
+from trimaran_cli.deployment.inheriting import OUTPUTS
+from trimaran_policy.roles import parse
+from trimaran_settings.config_file import CONFIG_DIR, read_config_file
+from trimaran_settings.declared import DeclaredOptions
+from trimaran_settings.keywords import resolve
+from trimaran_settings.model import BACKUP, PLUGIN_KINDS, SETTINGS
+from trimaran_settings.plugin_files import identified
+from trimaran_settings.plugin_options import PluginOptions, each_option
+from trimaran_settings.syntax import FILE
+
+#: The settings that the command generates for each member, or that are only for a single one.
+_LEFT_OUT: Final = re.compile(
+    r"name|data-dir|(listen|advertise)-.*|initial-(advertise-peer-urls|cluster.*)|discovery-.*|peer-.*"
+    r"|(cert|key|trusted-ca|client-crl)-file|client-cert-auth|auto-tls|force-new-cluster|backup-restore|tiebreaker"
+)
+#: A path within a longer text, such as a connection string.
+_INNER_PATH: Final = re.compile(re.escape(CONFIG_DIR) + r"[^\s,;&]*")
+_STREAMS: Final = re.compile(r"default|stderr|stdout|systemd/journal|/dev/std\w+|")
+_POLICY: Final = "authorizer.policy"
+
+
+@dataclass(frozen=True)
+class Product:
+    """What a file adds to a new cluster.
+
+    Attributes:
+        selected: the settings that select plugins, parsed, by keyword.
+        settings: all others, by key.
+        options, local_options: the plugins' options for a member, and as they apply on this machine.
+        files: the contents of its input files, by name.
+        roles: those of its policy, by name.
+        notes: lines for the operator.
+    """
+
+    selected: Mapping[str, Any] = field(default_factory=dict)
+    settings: Mapping[str, Any] = field(default_factory=dict)
+    options: PluginOptions = field(default_factory=dict)
+    local_options: PluginOptions = field(default_factory=dict)
+    files: Mapping[str, str] = field(default_factory=dict)
+    roles: Mapping[str, Any] = field(default_factory=dict)
+    backup_url: str | None = None
+    notes: tuple[str, ...] = ()
+
+    @property
+    def keywords(self) -> set[str]:
+        """The settings that it gives."""
+        policy = ["policy_file"] if self.roles else []
+        return {*self.selected, *(key.replace("-", "_") for key in self.settings), *policy}
+
+
+def read_product(path: Path) -> Product:
+    written = read_toml(path).unwrap()
+    if "members" in written:
+        raise ConfigError(f"{path} has a table [members], but this command writes its own: pass --hosts instead")
+    file = read_config_file(path)
+    given = identified(file.settings() | {"plugin_options": file.plugin_options})
+    config = resolve(given).config
+    inputs = _Inputs(path.resolve().parent)
+
+    settings = {key.replace("_", "-"): value for key, value in written.items()}
+    tables = settings.pop("plugins", {})
+    options = {f"{kind}.{name}": table for kind, named in tables.items() for name, table in named.items()}
+    options = _with_inline_options(options, given["plugin_options"], inputs)
+    left_out = list(filter(_LEFT_OUT.fullmatch, settings))
+    backup_url = settings.pop("backup-url", None)
+    for key in (*left_out, "policy-file", *(SETTINGS[name].key for name in PLUGIN_KINDS)):
+        settings.pop(key, None)
+    if repeatable := settings.keys() & {"plugin-option", "order-option"}:
+        raise ConfigError(f"{file.place(min(repeatable))}: write these options in a table [plugins.KIND.NAME]")
+    options.get(_POLICY, {}).pop("file", None)
+    backup_url = options.get(BACKUP, {}).pop("url", backup_url)
+    if backup_url and not ("://" in backup_url or backup_url.startswith(("/", "~"))):  # the members cannot share it
+        backup_url = None
+        left_out.append("backup-url")
+
+    settings = {key: _carried_setting(key, value, inputs) for key, value in settings.items()}
+    carried = each_option(options, partial(_carried_option, DeclaredOptions(config, skips_built_in=False), inputs))
+    selected = {name: given[name] for name in PLUGIN_KINDS if name in given}
+    if "," in selected.get("auth_token", ""):
+        selected["auth_token"] = inputs.text(selected["auth_token"].replace(str(inputs.folder), CONFIG_DIR))
+    notes = [f"Copied to each member: {', '.join(inputs.files)}."] if inputs.files else []
+    if left_out:
+        notes.append(f"Left out, because the members have their own or need none: {', '.join(left_out)}.")
+    return Product(
+        selected, settings, carried, given["plugin_options"], inputs.files, _roles(config), backup_url, tuple(notes)
+    )
+
+
+def _with_inline_options(written: Mapping[str, Any], parsed: PluginOptions, inputs: _Inputs) -> dict[str, Any]:
+    """Add the options that follow the name of a token plugin's file."""
+    options = {table: dict(values) for table, values in written.items()}
+    for table, values in parsed.items():
+        for name in values.keys() - options.setdefault(table, {}).keys():
+            options[table][name] = values[name].replace(str(inputs.folder), CONFIG_DIR)
+    return options
+
+
+def _roles(config: NodeConfig) -> dict[str, Any]:
+    if not (name := config.plugin_options.get(_POLICY, {}).get("file")):
+        return {}
+    try:
+        parse(Path(name).read_bytes())
+    except ValueError as error:
+        raise ConfigError(f"{name}: {error}") from error
+    return dict(read_toml(Path(name))["roles"])
+
+
+def _carried_setting(key: str, value: Any, inputs: _Inputs) -> Any:
+    if key in OUTPUTS:
+        return _own_output(key, value)
+    is_file = SETTINGS[key.replace("-", "_")].syntax is FILE and isinstance(value, str)
+    return inputs.path(value) if is_file else inputs.text(value)
+
+
+def _carried_option(declared: DeclaredOptions, inputs: _Inputs, table: str, name: str, value: Any) -> Any:
+    if (key := f"plugins.{table}.{name.replace('_', '-')}") in OUTPUTS:
+        return _own_output(key, value)
+    anchored = declared.anchored(table, name, value, inputs.anchored)
+    return inputs.text(anchored)
+
+
+def _own_output(key: str, value: Any) -> str:
+    """Two members must not write to one file. A stream stays, and so does an absolute path that has the member's name."""
+
+    def own(place: str) -> str:
+        is_personal = "{name}" in place and place.startswith(("/", "~"))
+        return place if is_personal or _STREAMS.fullmatch(place) else f"{CONFIG_DIR}/{OUTPUTS[key]}"
+
+    places = value if isinstance(value, list) else value.split(",") if key == "log-outputs" else [value]
+    return ",".join(dict.fromkeys(own(each.strip()) for each in places))
+
+
+class _Inputs:
+    """Collects the files that the settings name. A file that does not exist is taken for a plugin's output."""
+
+    def __init__(self, folder: Path) -> None:
+        self.folder = folder
+        self.files: dict[str, str] = {}
+
+    def anchored(self, text: str) -> str:
+        """Write a relative path, which begins in the working directory, as one that begins in the file's folder."""
+        if not text or "://" in text or text.startswith((CONFIG_DIR, "/", "~")):
+            return text
+        return f"{CONFIG_DIR}/{os.path.relpath(text, self.folder)}"
+
+    def path(self, text: str) -> str:
+        """The same file in a member's folder. An absolute path is unchanged, because each machine has its own."""
+        if not (text := self.anchored(text)).startswith(CONFIG_DIR):
+            return text
+        source = Path(text.replace(CONFIG_DIR, str(self.folder), 1))
+        if source.is_dir():
+            raise ConfigError(
+                f"{source} is a folder, and only files are copied to the members: move it away if a plugin has written it, "
+                "or else give an absolute path that exists on every machine"
+            )
+        if source.exists() and self.files.setdefault(source.name, read_text(source)) != read_text(source):
+            raise ConfigError(f"two different files have the name {source.name}: rename one")
+        return f"{CONFIG_DIR}/{source.name}"
+
+    def text(self, value: Any) -> Any:
+        """Apply `path` wherever a value names the file's folder."""
+        if isinstance(value, Mapping):
+            return {name: self.text(each) for name, each in value.items()}
+        if isinstance(value, list):
+            return list(map(self.text, value))
+        if not isinstance(value, str):
+            return value
+        if value.startswith(CONFIG_DIR) and os.path.exists(value.replace(CONFIG_DIR, str(self.folder), 1)):
+            return self.path(value)  # it may have spaces
+        return _INNER_PATH.sub(lambda found: self.path(found[0]), value)
