@@ -89,7 +89,8 @@ async def _running(node: Node, frontends: FrontendSet | None, tasks: TaskSet | N
 def _require_authorizer(node: Node) -> None:
     """Only a member that has caught up knows whether auth is on."""
     has_only_roles = list(node.config.authorization) == [RBAC]
-    if node.config.client_tls.client_cert_optional and has_only_roles and not node.member.machine.auth.enabled:
+    is_open = has_only_roles and node.frontends and not node.member.machine.auth.enabled
+    if node.config.client_tls.client_cert_optional and is_open:
         raise ConfigError(
             "--client-cert-optional needs something that authorizes callers: set --authorization, or start without it "
             "and run `trimaran auth enable`"

@@ -32,6 +32,7 @@ def check_listeners(config: NodeConfig, plugins: Plugins) -> list[str]:
     """Describe the listeners that ignore their certificate settings, one line each. Raises ConfigError."""
     frontend = config.plugin_options.get("frontend.etcd", {})
     client = asdict(config.client_tls) | {"auto_tls": config.auto_tls}
+    del client["client_cert_optional"]  # it refuses anonymous callers on a plain listener too
     client |= {name: frontend.get(name) for name in _CLIENT_RULES}
     peer = {f"peer_{_PEER_FLAGS.get(name, name)}": value for name, value in asdict(config.peer_tls).items()}
     peer["peer_auto_tls"] |= config.peer_auto_tls

@@ -25,7 +25,8 @@ allow = [{ prefix = "", access = "readwrite" }]
 [roles.backup]
 users = ["task:backup"]
 admin = true
-
+"""
+_EMBEDDED: Final = """
 # A program that opens a member's file with `trimaran.open_store`.
 [roles.embedded]
 embedded = true
@@ -35,10 +36,9 @@ allow = [{ prefix = "", access = "readwrite" }]
 
 def first_policy(roles: Mapping[str, Any]) -> str:
     """The text of policy.toml, with these roles added. Raises ConfigError if they lock out root or the backup."""
-    policy = tomlkit.parse(_GENERATED)
+    has_embedded = any(role.get("embedded") for role in roles.values())  # which may have less than everything
+    policy = tomlkit.parse(_GENERATED if has_embedded else _GENERATED + _EMBEDDED)
     merged: Any = policy["roles"]
-    if any(role.get("embedded") for role in roles.values()):  # the product may give its program less than everything
-        del merged["embedded"]
     for name, role in roles.items():
         while name in merged:
             name = f"product-{name}"

@@ -46,7 +46,7 @@ def _name_mistakes(role: Role) -> Iterator[tuple[str, str]]:
 def _rule_mistakes(role: Role, rules: Sequence[Rule]) -> Iterator[tuple[str, str]]:
     for rule in rules:
         key = rule.start.decode()
-        if key not in role.literal and (mistake := mistake_in(key.replace(USER, "user"))):
+        if key not in role.literal and (mistake := mistake_in(key.replace(USER, "user") if rule.is_personal else key)):
             yield key, f"{rule.text} {mistake}"
 
 

@@ -159,7 +159,7 @@ def _rule(value: object, effect: str, where: str, literal: Sequence[str]) -> Rul
         raise ValueError(f'prefix of {where} ends in "*", but there are no wildcards: write {quoted(text.rstrip("*"))}')
     if access not in _ACCESS:
         raise ValueError(f'access of {where} must be "read", "write" or "readwrite"')
-    is_personal = USER in text and text not in literal
+    is_personal = USER in text and text not in literal and f"${USER}" not in text  # lint.py reports that spelling
     if is_personal:
         _check_placeholder(text, kind, effect, where)
     key = text.encode()

@@ -70,6 +70,21 @@ async def two_members(server_url: str, probe_interval_s: float = 0.02) -> AsyncI
             tasks.cancel_scope.cancel()
 
 
+async def test_clients_with_one_list_start_at_different_endpoints(trimaran_url: str) -> None:
+    async def first_choice(seed: int) -> str:
+        async with anyio.create_task_group() as tasks:
+            balancer = Balancer(ChannelSettings(), tasks, random.Random(seed), 60, members.status)
+            balancer.set_endpoints([parse_endpoint(url) for url in members.urls])
+            await members.until(lambda: all(balancer.find(url).channel.connected for url in members.urls))
+            chosen = await balancer.pick()
+            balancer.close()
+            tasks.cancel_scope.cancel()
+        return chosen.endpoint.url
+
+    async with two_members(trimaran_url) as members:
+        assert {await first_choice(seed) for seed in range(8)} == set(members.urls)
+
+
 async def test_healthy_endpoints_are_used_round_robin(trimaran_url: str) -> None:
     async with two_members(trimaran_url) as members:
         asked = await members.asked()

@@ -6,8 +6,8 @@ from pathlib import Path
 from tests.build import REPOSITORY
 
 
-def documented(page):
-    return re.findall(r"```python\n(.*?)```", (REPOSITORY / "docs/plugins" / page).read_text(), re.DOTALL)[0]
+def documented(page, number=0):
+    return re.findall(r"```python\n(.*?)```", (REPOSITORY / "docs/plugins" / page).read_text(), re.DOTALL)[number]
 
 
 NONEMPTY = documented("index.md")

@@ -386,3 +386,54 @@ def test_a_reload_ends_a_watch_that_is_no_longer_allowed(file):
         file.write_text("roles = {}")
         with pytest.raises(PermissionDenied):
             next(watch)
+
+
+PERSONAL = """
+[roles.agents]
+groups = ["agents"]
+allow = [{ prefix = "status/{user}/", access = "readwrite" }, { key = "orders/{user}", access = "read" }]
+deny = [{ prefix = "status/a/secret/", access = "read" }]
+"""
+
+
+@pytest.mark.parametrize(
+    ("principal", "asked", "is_allowed"),
+    [
+        (user("a", "agents"), ("write", b"status/a/load"), True),
+        (user("ab", "agents"), ("watch", b"status/ab/", b"status/ab0"), True),
+        (user("a", "agents"), ("read", b"orders/a"), True),
+        (user("a", "agents"), ("write", b"orders/a"), False),
+        (user("a", "agents"), ("read", b"orders/ab"), False),
+        (user("a", "agents"), ("write", b"status/ab/load"), False),
+        (user("a", "agents"), ("write", b"status/{user}/load"), False),
+        (user("ab", "agents"), ("read", b"status/", b"status0"), False),
+        (user("a", "agents"), ("read", b"status/a/secret/k"), False),
+        (user("a", "agents"), ("read", b"status/a/", b"status/a0"), False),
+        (user("a"), ("write", b"status/a/load"), False),
+        (user("a/b", "agents"), ("write", b"status/a/b/load"), False),
+        (user("", "agents"), ("write", b"status//load"), False),
+        (user("\udc80", "agents"), ("write", b"status/\x80/load"), False),
+    ],
+)
+def test_rule_that_names_its_caller(principal, asked, is_allowed):
+    policy = Policy(parse(PERSONAL.encode()))
+    policy.authorize(user("other", "agents"), action("call"))
+    decision = policy.authorize(principal, action(*asked))
+    assert bool(decision and decision.allowed) == is_allowed
+
+
+@pytest.mark.parametrize(
+    ("effect", "kind", "text"),
+    [("deny", "prefix", "a/{user}/"), ("allow", "prefix", "a/{user}"), ("allow", "key", "{user}/{user}.json")],
+)
+def test_placeholder_that_could_reach_other_users_is_refused_unless_it_is_literal(effect, kind, text):
+    role = f'[roles.r]\nusers = ["a"]\n{effect} = [{{ {kind} = "{text}", access = "read" }}]\n'
+    with pytest.raises(ValueError, match="literal"):
+        parse(role.encode())
+    policy = Policy(parse(f'{role}literal = ["{text}"]'.encode()))
+    assert policy.authorize(user("a"), action("read", text.encode())).allowed == (effect == "allow")
+
+
+def test_members_notice_if_only_one_takes_the_placeholder_literally():
+    literal = PERSONAL + 'literal = ["status/{user}/"]'
+    assert digest(parse(literal.encode())) != digest(parse(PERSONAL.encode()))

@@ -9,8 +9,9 @@ from functools import partial
 import pytest
 import trio
 
+from tests.lib.settings.sources import documented
 from tests.plugins.tasks.running import Lender, Log, metric, under_trio, until
-from trimaran import PluginError, errors, open_node
+from trimaran import Delete, PluginError, Put, errors, open_node
 from trimaran.hooks.tasks import RunsOn, TaskFunction, TaskPlugin, gauge
 from trimaran_server.plugins.tasks import runner
 
@@ -256,3 +257,53 @@ def test_member_without_tasks_does_not_load_their_host():
     modules = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stdout.split()
     assert "trimaran_server.node" in modules
     assert "trimaran_server.plugins.tasks" not in modules
+
+
+@pytest.mark.parametrize("recovery", ["lasts", "returns"])
+@under_trio
+async def test_task_counts_as_failing_until_it_recovers(monkeypatch, recovery):
+    monkeypatch.setattr(runner, "FIRST_DELAY_S", 0.01)
+    monkeypatch.setattr(runner, "STEADY_S", 1000)
+    log, is_mended = Log(), False
+
+    async def flaky(_client):
+        if not is_mended:
+            raise errors.NoLeader
+        if recovery == "lasts":
+            await trio.sleep_forever()
+
+    async with in_memory(tasks=[flaky], log=log) as node:
+        await log.wait("task_failed")
+        assert metric(node.node, "trimaran_task_failing", "flaky") == 1
+        if recovery == "lasts":
+            monkeypatch.setattr(runner, "STEADY_S", 0.05)
+            await log.wait("task_failed", len(log.of("task_failed")) + 1)
+        is_mended = True
+        await until(lambda: not metric(node.node, "trimaran_task_failing", "flaky"))
+
+
+@under_trio
+async def test_reconciler_of_the_guide_writes_nothing_after_another_run_has_started():
+    async def has_assigned(*names):
+        while [kv.key for kv in await node.get_prefix("fleet/assigned/")] != [
+            b"fleet/assigned/" + each for each in names
+        ]:
+            await trio.sleep(0.01)
+
+    async def old_run():
+        with pytest.raises(RuntimeError, match="another run"):
+            await example["reconcile"](node)
+
+    example = {}
+    exec(documented("tasks.md", 1), example)
+    async with in_memory() as node, trio.open_nursery() as nursery:
+        async with trio.open_nursery() as losing:
+            losing.start_soon(old_run)
+            await node.put("fleet/jobs/a", b"")
+            await has_assigned(b"a")
+            await node.put(example["FENCE"], b"")
+            await node.txn(success=[Delete("fleet/jobs/a"), Put("fleet/jobs/b", b"")])
+        assert [kv.key for kv in await node.get_prefix("fleet/assigned/")] == [b"fleet/assigned/a"]
+        nursery.start_soon(example["reconcile"], node)
+        await has_assigned(b"b")
+        nursery.cancel_scope.cancel()

@@ -197,7 +197,12 @@ class NodeConfig(SharedSettings):
             )
         if self.client_tls.client_cert_auth and not self.client_tls.trusted_ca_file:
             raise ConfigError("--client-cert-auth needs --trusted-ca-file: the CA that signs the clients' certificates")
-        if self.client_tls.client_cert_optional and not self.client_tls.client_cert_auth:
+        # Without a CA, no certificate is required anyway: a cluster's file may also open a directory.
+        if (
+            self.client_tls.client_cert_optional
+            and self.client_tls.trusted_ca_file
+            and not self.client_tls.client_cert_auth
+        ):
             raise ConfigError(
                 "--client-cert-optional needs --client-cert-auth, which makes a certificate name its user"
             )

@@ -137,7 +137,7 @@ class Peers:
         self._listed = list(self._known) if config.initial_cluster_state == AUTO else []
         self._inbox: Inbox | None = None
         #: Until then, a link's handshake may have begun before the members were loaded.
-        self._early_links_until = 0.0
+        self._early_links_until = inf
         self._own = self._cluster = 0
         #: The incarnation of the data directory; set during startup.
         self.incarnation = 0
@@ -194,7 +194,6 @@ class Peers:
     def attach(self, inbox: Inbox, own: int, cluster: int) -> None:
         """The member is ready: deliver incoming messages to `inbox`."""
         self._inbox, self._own, self._cluster = inbox, own, cluster
-        self._early_links_until = trio.current_time() + _handshake_s(self._config)
         for peer in self._peers.values():
             self._begin(peer)
 
@@ -237,6 +236,8 @@ class Peers:
 
         Close incoming links of members for which `removed` is true, and those of other incarnations.
         """
+        if self._inbox is not None:
+            self._early_links_until = min(self._early_links_until, trio.current_time() + _handshake_s(self._config))
         self.members = members
         self._known = [KnownPeer(member.id, canonical(url)) for member in members for url in member.peer_urls]
         taken = {known.url for known in self._known}
@@ -385,9 +386,9 @@ class Peers:
                 self.on_dialed(greeting)
                 await link.send([bytes([GreetingResult.REFUSED]) + b"it has no data, and is waiting to join"])
             raise LinkError("this member is still starting")
-        if self._is_too_early(link, greeting):  # a real member dials again, and an impostor is refused then
-            raise LinkError("this member was still starting")
         result, reason = inbox.check_sender(greeting, link.proved)
+        if result is GreetingResult.REFUSED and self._is_too_early(link, greeting):
+            raise LinkError("this member was still starting")  # a real member dials again; an impostor is refused then
         asked = result is GreetingResult.WELCOME and greeting.purpose is Purpose.MEMBERS
         peer = self._peers.get(greeting.sender)
         response = inbox.roster() + self._encryption_mark() if asked else reason.encode()
@@ -415,7 +416,7 @@ class Peers:
     def _is_too_early(self, link: Link, greeting: Greeting) -> bool:
         """Whether the transport may have compared the sender's proof with an incomplete list of members."""
         is_unproved = link.proved is not None and greeting.sender not in link.proved
-        return is_unproved and greeting.sender in self._peers and trio.current_time() < self._early_links_until
+        return is_unproved and greeting.cluster == self._cluster and trio.current_time() < self._early_links_until
 
     async def _welcome_newcomer(self, link: Link) -> None:
         if self.on_join is None:

@@ -268,7 +268,8 @@ def _enum_reader(enum: EnumDescriptor) -> Reader:
 
 
 def _enum_writer(enum: EnumDescriptor) -> Writer:
-    names = {value.number: value.name for value in reversed(list(enum.values))}
+    # The compiled build checks a result of `get` against the type of the values, even if it is the default.
+    names: dict[int, str | int] = {value.number: value.name for value in reversed(list(enum.values))}
     return lambda number: names.get(number, number)
 
 
@@ -299,7 +300,7 @@ def _message_reader(form: Form) -> Reader:
 def _map_reader(key: FieldDescriptor, read: Reader) -> Reader:
     """JSON's keys are strings, also for integers and booleans."""
     read_key, _ = _scalar(key)
-    words = {"true": True, "false": False} if key.type == _F.TYPE_BOOL else {}
+    words: dict[str, bool | str] = {"true": True, "false": False} if key.type == _F.TYPE_BOOL else {}
 
     def read_map(value: Any, depth: int) -> dict[Any, Any]:
         if not isinstance(value, dict):

@@ -1,14 +1,18 @@
 """A client profile as the location of a store."""
 
 import shutil
+import threading
 from pathlib import Path
 
 import pytest
 
+from tests import servers
 from tests.apps.cli.composed import cli, read_until, started
+from tests.lib.client.proxy import Proxy
 from tests.servers import free_ports
 from trimaran import ConfigError, errors, open_store, open_store_blocking
 from trimaran_cli.deployment.contents import profile
+from trimaran_host.shared import profile_client
 from trimaran_host.shared.plan import make_plan
 from trimaran_host.shared.profile import read_profile
 
@@ -125,3 +129,46 @@ def test_copied_profile_connects_as_its_user(tmp_path):
             assert store.increment("shop/orders") == 1
             with pytest.raises(errors.PermissionDenied):
                 store.put("other", b"")
+
+
+@pytest.mark.parametrize("has_own_endpoints", [False, True])
+def test_client_reads_its_profile_again_if_no_endpoint_responds(tmp_path, monkeypatch, has_own_endpoints):
+    def list_endpoint(url):
+        (tmp_path / "env").write_text(f"export ETCDCTL_ENDPOINTS={url}\n")
+
+    def read_and_note(location):
+        try:
+            return read_profile(location)
+        finally:
+            was_read.set()
+
+    was_read = threading.Event()
+    monkeypatch.setattr(profile_client, "READ_AGAIN_S", 0.01)
+    monkeypatch.setattr(profile_client, "read_profile", read_and_note)
+    monkeypatch.chdir(tmp_path)
+    with (
+        servers.running(servers.trimaran(tmp_path / "member")) as server,
+        Proxy(int(server.url.rpartition(":")[2])) as proxy,
+    ):
+        list_endpoint(proxy.url)
+        with open_store_blocking(
+            "profile://.", client_options={"dial_timeout_s": 1 if has_own_endpoints else 60}
+        ) as store:
+            monkeypatch.chdir("/")
+            store.put("k", b"v")
+            if has_own_endpoints:
+                store.set_endpoints(proxy.url)
+                list_endpoint(server.url)
+                proxy.cut()
+                with pytest.raises(errors.ApiError):
+                    store.get("k")
+                assert store.endpoints == (proxy.url,)
+                return
+            list_endpoint("")
+            was_read.clear()
+            proxy.cut()
+            assert was_read.wait(60)
+            assert store.endpoints == (proxy.url,)
+            list_endpoint(server.url)
+            assert store.get("k").value == b"v"
+            assert store.endpoints == (server.url,)

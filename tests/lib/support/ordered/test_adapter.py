@@ -3,13 +3,14 @@
 import shutil
 import tracemalloc
 from contextlib import closing
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from unittest.mock import Mock
 
 import lmdb
 import pytest
 
 import trimaran
+from tests.lib.settings.sources import documented
 from tests.lib.support.ordered.on_lmdb import Lmdb
 from trimaran.disk import space
 from trimaran.hooks.storage import StorageCorruptError, StorageError
@@ -174,3 +175,39 @@ def test_store_that_is_set_aside_keeps_its_folder(tmp_path):
 def test_limit_for_keys_must_leave_room_for_a_digest():
     with pytest.raises(ValueError, match="at least 128"):
         ordered_storage("kv", "", type("Short", (Lmdb,), {"key_bytes_max": 64}))
+
+
+def test_backend_gets_its_options_in_every_folder(tmp_path):
+    @dataclass
+    class Options:
+        cache_mb: int = 1
+
+    class Sized(Lmdb):
+        def __init__(self, folder, options):
+            seen.append(options)
+            super().__init__(folder)
+
+    plugin, seen = ordered_storage("sized", "", Sized, Options), []
+    for _ in range(2):
+        with trimaran.open_node_blocking(
+            data_dir=tmp_path, storage=plugin, plugin_option=["storage.sized.cache_mb=64"]
+        ) as node:
+            node.put("k", b"v")
+            node.maintenance.defragment()
+    assert len(seen) >= 4
+    assert all(each == Options(64) for each in seen)
+
+
+@pytest.mark.parametrize(
+    "damage", [lambda data: data[:47] + bytes([data[47] ^ 8]) + data[48:], lambda _: b""], ids=["header", "emptied"]
+)
+def test_example_on_sqlite_recognizes_damage(tmp_path, damage):
+    example = {}
+    exec(documented("storage.md"), example)
+    plugin = example["trimaran_storage"]()
+    with closing(plugin.open_state(options_for(tmp_path))) as state:
+        state.commit(batch_of([record(2)]))
+    [file] = tmp_path.glob("*/data.db")
+    file.write_bytes(damage(file.read_bytes()))
+    with pytest.raises(StorageCorruptError), closing(plugin.open_state(options_for(tmp_path))) as state:
+        state.revisions((0, 0), 9)

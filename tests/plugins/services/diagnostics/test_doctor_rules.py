@@ -165,6 +165,11 @@ def test_backup_is_not_running_if_only_a_follower_has_it() -> None:
     assert finding.evidence == "--backup-url is set on m1, but not on the leader, m3"
 
 
+def test_failing_task_is_reported_unless_it_is_the_backup() -> None:
+    ((check, finding),) = examine(cluster(failing_tasks=["backup", "feed"]))
+    assert (check, finding.summary) == ("tasks", "the task feed is failing")
+
+
 def test_critical_findings_come_first_and_skipped_checks_are_omitted() -> None:
     facts = replace(cluster(used_bytes=900, certificates=certificate(90, -1)), absent=[Absent(4, "m4", "refused")])
     assert [name for name, _ in examine(facts)] == ["certificates", "down", "quota"]
