@@ -26,7 +26,7 @@ from trimaran_cli.deployment.plan import LOOPBACK, Composition, Member
 from trimaran_cli.deployment.product import Product
 from trimaran_settings.config_file import CONFIG_DIR
 from trimaran_settings.declared import DeclaredOptions
-from trimaran_settings.model import SETTINGS
+from trimaran_settings.model import BACKUP, SETTINGS
 from trimaran_settings.plugin_files import given_plugins
 from trimaran_settings.plugin_options import OPTION_KINDS, PluginOptions, each_option, merged
 from trimaran_settings.selection import check_options
@@ -50,8 +50,13 @@ def compose(
     """
     # A file may turn off plugins that are on by default, such as the pages.
     settings = {**product.settings, **{SETTINGS[name].key: "" for name in _ON_BY_DEFAULT if selected.get(name) == ()}}
+    if settings.get("auto-compaction-mode") == "revision" and "auto-compaction-retention" not in settings:
+        raise ConfigError('auto-compaction-mode = "revision" needs auto-compaction-retention: a number of revisions')
     if backup_url is None:
         settings = {key: value for key, value in settings.items() if not key.startswith("backup-")}
+        options = {
+            table: values for table, values in options.items() if table != BACKUP or table not in product.options
+        }
     plugins, selected = Plugins(), {name: value for name, value in selected.items() if value}
     if "," in selected.get("auth_token", ""):  # move inline options to the table, where paths become absolute
         selected["auth_token"], *inline = selected["auth_token"].split(",")
@@ -155,7 +160,8 @@ def _check(tried: MemberFolder, *, is_remote: bool) -> None:
     config, plugins = tried.loaded_config, Plugins()
     if tried.transport is None and config.tiebreaker:
         raise ConfigError(f"--tiebreaker has no effect with --order {config.order}, whose members do not vote")
-    if names := [name for name in ("client_cert_allowed_cn", "client_cert_allowed_hostname") if tried.values[name]]:
+    frontend = config.plugin_options.get("frontend.etcd", {})
+    if names := [name for name in ("client_cert_allowed_cn", "client_cert_allowed_hostname") if frontend.get(name)]:
         raise ConfigError(f"{SETTINGS[names[0]].key} would refuse the cluster's own users: remove it")
     report = check_options(config, plugins)
     if report.unused:

@@ -163,14 +163,13 @@ def _peer_tls(transport: TransportPlugin | None) -> str:
     return (_PEER_CA if transport.name == "tls" else _PEER_CA_OPTIONAL.format(transport.name)) + _PEER_TLS
 
 
-def _backup(url: str | None, retention: str) -> str:
+def _backup(url: str | None, retention: str | None) -> str:
     if url is None:
         return "# There is no continuous backup. To add one, set backup-url on all members (docs/backup.md).\n"
     return f"""\
 # The leader archives every change. Use a directory or s3://BUCKET/PREFIX that all members share (docs/backup.md).
 backup-url = {json.dumps(url, ensure_ascii=False)}
-backup-retention = {retention}
-"""
+""" + (f"backup-retention = {retention}\n" if retention else "")
 
 
 def _configuration(name: str, tables: Mapping[str, Any], token: str, chosen: Composition) -> str:
@@ -186,7 +185,9 @@ def _configuration(name: str, tables: Mapping[str, Any], token: str, chosen: Com
         return str(tomlkit.item(settings.pop(key, default)).as_string())
 
     authorization, retention = instead_of("authorization", "policy"), instead_of("auto-compaction-retention", "24h")
-    backup = _backup(chosen.backup_url, instead_of("backup-retention", "7d"))
+    # The setting would override the option.
+    has_option = chosen.plugin_options.get(BACKUP, {}).keys() & {"retention_s", "retention-s"}
+    backup = _backup(chosen.backup_url, None if has_option else instead_of("backup-retention", "7d"))
     return f"""\
 # Start this member with `trimaran cluster run FOLDER`, or `trimaran serve --config-file FILE`.
 # `trimaran serve --help` lists all settings. {CONFIG_DIR} is the folder of this file.

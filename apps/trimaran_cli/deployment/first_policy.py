@@ -49,5 +49,8 @@ def first_policy(roles: Mapping[str, Any]) -> str:
     for user in ("root", "task:backup"):
         decision = decide(Principal(user, method="connection"), Action(Verb.ADMIN, SNAPSHOT))
         if decision is not None and not decision.allowed:
-            raise ConfigError(f"the policy must not deny the user {user}, whom the cluster needs: {decision.reason}")
+            raise ConfigError(
+                f"the policy must not deny the user {user}, whom the cluster needs ({decision.reason}): "
+                "give that role to some users or groups instead"
+            )
     return text

@@ -22,10 +22,11 @@ from trimaran_policy.roles import parse
 from trimaran_settings.config_file import CONFIG_DIR, read_config_file
 from trimaran_settings.declared import DeclaredOptions
 from trimaran_settings.keywords import resolve
-from trimaran_settings.model import BACKUP, PLUGIN_KINDS, SETTINGS
+from trimaran_settings.model import PLUGIN_KINDS, SETTINGS
 from trimaran_settings.plugin_files import identified
-from trimaran_settings.plugin_options import PluginOptions, each_option
-from trimaran_settings.syntax import FILE
+from trimaran_settings.plugin_options import PluginOptions, each_option, merged
+from trimaran_settings.syntax import FILE, parse_option
+from trimaran_settings.targets import Option
 
 #: The settings that the command generates for each member, or that are only for a single one.
 _LEFT_OUT: Final = re.compile(
@@ -68,50 +69,57 @@ class Product:
 
 
 def read_product(path: Path) -> Product:
-    written = read_toml(path).unwrap()
-    if "members" in written:
+    settings = {key.replace("_", "-"): value for key, value in read_toml(path).unwrap().items()}
+    if "members" in settings:
         raise ConfigError(f"{path} has a table [members], but this command writes its own: pass --hosts instead")
     file = read_config_file(path)
-    given = identified(file.settings() | {"plugin_options": file.plugin_options})
-    config = resolve(given).config
-    inputs = _Inputs(path.resolve().parent)
-
-    settings = {key.replace("_", "-"): value for key, value in written.items()}
-    tables = settings.pop("plugins", {})
-    options = {f"{kind}.{name}": table for kind, named in tables.items() for name, table in named.items()}
-    options = _with_inline_options(options, given["plugin_options"], inputs)
-    left_out = list(filter(_LEFT_OUT.fullmatch, settings))
-    backup_url = settings.pop("backup-url", None)
-    for key in (*left_out, "policy-file", *(SETTINGS[name].key for name in PLUGIN_KINDS)):
-        settings.pop(key, None)
     if repeatable := settings.keys() & {"plugin-option", "order-option"}:
         raise ConfigError(f"{file.place(min(repeatable))}: write these options in a table [plugins.KIND.NAME]")
-    options.get(_POLICY, {}).pop("file", None)
-    backup_url = options.get(BACKUP, {}).pop("url", backup_url)
+    given = identified(file.settings() | {"plugin_options": file.plugin_options})
+    config = resolve(given).config
+    selected = {name: given[name] for name in PLUGIN_KINDS if name in given}
+
+    options = _take_options(settings)
+    if inline := settings.get("auth-token", "").split(",")[1:]:
+        if "," in selected["auth_token"]:  # a file's name has lost them already
+            selected["auth_token"] = selected["auth_token"].partition(",")[0]
+        table = {name.replace("-", "_"): value for name, value in map(parse_option, inline)}
+        options = merged(options, f"auth.{selected['auth_token']}", table)
+    left_out = list(filter(_LEFT_OUT.fullmatch, settings))
+    backup_url = settings.pop("backup-url", None)
     if backup_url and not ("://" in backup_url or backup_url.startswith(("/", "~"))):  # the members cannot share it
         backup_url = None
         left_out.append("backup-url")
+    for key in (*left_out, "policy-file", *(SETTINGS[name].key for name in PLUGIN_KINDS)):
+        settings.pop(key, None)
 
+    inputs = _Inputs(path.resolve().parent)
     settings = {key: _carried_setting(key, value, inputs) for key, value in settings.items()}
-    carried = each_option(options, partial(_carried_option, DeclaredOptions(config, skips_built_in=False), inputs))
-    selected = {name: given[name] for name in PLUGIN_KINDS if name in given}
-    if "," in selected.get("auth_token", ""):
-        selected["auth_token"] = inputs.text(selected["auth_token"].replace(str(inputs.folder), CONFIG_DIR))
+    options = each_option(options, partial(_carried_option, DeclaredOptions(config, skips_built_in=False), inputs))
     notes = [f"Copied to each member: {', '.join(inputs.files)}."] if inputs.files else []
     if left_out:
         notes.append(f"Left out, because the members have their own or need none: {', '.join(left_out)}.")
     return Product(
-        selected, settings, carried, given["plugin_options"], inputs.files, _roles(config), backup_url, tuple(notes)
+        selected, settings, options, given["plugin_options"], inputs.files, _roles(config), backup_url, tuple(notes)
     )
 
 
-def _with_inline_options(written: Mapping[str, Any], parsed: PluginOptions, inputs: _Inputs) -> dict[str, Any]:
-    """Add the options that follow the name of a token plugin's file."""
-    options = {table: dict(values) for table, values in written.items()}
-    for table, values in parsed.items():
-        for name in values.keys() - options.setdefault(table, {}).keys():
-            options[table][name] = values[name].replace(str(inputs.folder), CONFIG_DIR)
-    return options
+def _take_options(settings: dict[str, Any]) -> PluginOptions:
+    """Remove the plugins' tables from `settings`. An option that this command treats by its setting becomes that setting."""
+    options = {
+        f"{kind}.{name}": {option.replace("-", "_"): value for option, value in table.items()}
+        for kind, tables in settings.pop("plugins", {}).items()
+        for name, table in tables.items()
+    }
+    for setting in SETTINGS.values():
+        target = setting.target
+        if isinstance(target, Option) and (
+            _LEFT_OUT.fullmatch(setting.key) or setting.key in ("policy-file", "backup-url")
+        ):
+            value = options.get(target.table, {}).pop(target.path or setting.name, None)
+            if value is not None:
+                settings.setdefault(setting.key, value)
+    return {table: values for table, values in options.items() if values}
 
 
 def _roles(config: NodeConfig) -> dict[str, Any]:

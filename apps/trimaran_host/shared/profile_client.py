@@ -20,6 +20,7 @@ class ProfileConnection(connect):
         files = {name: options.get(name) or path for name, path in profile.files.items()}
         super().__init__(profile.endpoints, **{**options, **files})
         self._location = profile.location
+        self._listed = profile.endpoints
         self._follows = True
 
     def for_child(self) -> Self:
@@ -45,14 +46,14 @@ class ProfileConnection(connect):
     def _read_again(self) -> None:
         balancer = self._caller.balancer
         try:
-            endpoints = parse_endpoints(
-                read_profile(self._location).endpoints, requires_tls=self._settings.requires_tls
-            )
+            listed = read_profile(self._location).endpoints
+            endpoints = parse_endpoints(listed, requires_tls=self._settings.requires_tls)
         except ValueError as error:  # it may be in the middle of an update
             LOG.debug("keeping the endpoints: %s", error)
             return
-        # A closed client has none.
-        if balancer.endpoints and {each.url for each in endpoints} != set(balancer.endpoints):
+        # After `sync`, the endpoints may be newer than an unchanged profile. A closed client has none.
+        if listed != self._listed and balancer.endpoints:
+            self._listed = listed
             balancer.set_endpoints(endpoints)
             LOG.info(
                 "no endpoint responds, so the client moves to those of its profile: %s", ", ".join(balancer.endpoints)

@@ -95,8 +95,30 @@ def test_members_share_no_output_and_keep_their_own_identity(tmp_path):
     assert (config.quota_backend_bytes, config.pages) == (123456789, ())
 
 
+def test_option_in_a_table_counts_as_its_setting(tmp_path):
+    write("product/old.crl", "")
+    tables = (
+        '[plugins.tasks.backup]\nretention-s = 86400\n[plugins.frontend.etcd]\nclient_crl_file = "{config_dir}/old.crl"'
+    )
+    assert "need none: client-crl-file." in init(f'backup-url = "{tmp_path}/backup"\n{tables}')
+    assert member().config.plugin_options["tasks.backup"] == {"url": f"{tmp_path}/backup", "retention_s": 86400}
+
+
+@pytest.mark.parametrize(
+    ("written", "is_copied"), [("product/k", True), ("{config_dir}/k", True), ("HERE/product-keys/k", False)]
+)
+def test_file_in_the_options_of_auth_token(tmp_path, written, is_copied):
+    for folder in ("product", "product-keys"):
+        write(f"{folder}/k", "0123456789" * 8)
+    init(f'auth-token = "jwt,priv-key={written.replace("HERE", str(tmp_path))},sign-method=HS256"')
+    used = Path(member().config.plugin_options["auth.jwt"]["priv_key"])
+    assert used == tmp_path / ("prod/m2/k" if is_copied else "product-keys/k")
+    assert used.exists()
+
+
 def test_flags_override_the_file():
     text = f'backup-url = "s3://bucket/dev"\nbackup-interval = "1s"\nstorage = "memory"\n{WITH_CHECK}dsn = "file"'
+    text += "\n[plugins.tasks.backup]\nretention_s = 86400"
     init(text, "--storage", "sqlite", "--no-backup", "--plugin-option", "admission.check.dsn=flag")
     config = member().config
     assert (config.storage, config.tasks, config.plugin_options["admission.check"]) == ("sqlite", (), {"dsn": "flag"})
@@ -137,6 +159,7 @@ def test_merged_policy_widens_no_role(policy):
         ('client-cert-allowed-cn = "app"', "would refuse the cluster's own users"),
         ('[members.a]\nclient-urls = "http://a:1"', "[members]"),
         ('plugin-option = ["admission.limits.a=1"]', "[plugins.KIND.NAME]"),
+        ('auto-compaction-mode = "revision"', "a number of revisions"),
         ("qouta = 1", 'unknown setting "qouta"'),
     ],
 )
