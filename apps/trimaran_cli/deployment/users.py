@@ -196,6 +196,10 @@ def remove_user(directory: Path, name: str, dry_run: bool) -> None:
                 changes.notes.append(
                     f"Warning: no certificate was revoked. Copy {name}'s to {directory}, and repeat this."
                 )
+        if deployment.members[0].config.client_tls.client_cert_optional:
+            changes.notes.append(
+                f"Next: revoke {name}'s tokens and password where they come from. They keep the roles of all authenticated users."
+            )
         _plan_revocation(changes, deployment, credentials, name)
         changes.edit(policies, partial(_leave_roles, name), f"take {name} out of all roles")
         if (folder := _folder_of(deployment, name)).exists():

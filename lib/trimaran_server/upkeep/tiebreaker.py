@@ -24,6 +24,7 @@ from trimaran_server.upkeep.reach import ask_reaches
 #: each crash of a successor stops writes for an election.
 ROUNDS_MIN, ROUNDS_MAX = 5, 640
 QUICK_RETURN_S: Final = 600.0
+_ADVICE: Final = "if this lasts longer, check that the other voters are up, and reach each other"
 
 
 def start(member: Member) -> None:
@@ -42,6 +43,7 @@ def _watch(member: Member) -> Steps:
             continue
         is_quick_return = member.timers.now - handed_on_at < QUICK_RETURN_S
         rounds = min(2 * rounds, ROUNDS_MAX) if is_quick_return else ROUNDS_MIN
+        member.host.warn("tiebreaker_leads", hands_on_after_s=rounds * member.config.election_s, next_step=_ADVICE)
         if successor := (yield from _find_successor(member, consensus, rounds)):
             consensus.transfer_leader(successor)
             handed_on_at = member.timers.now
