@@ -14,21 +14,26 @@ from trimaran_cli.ctl.ranges import key_bytes
 from trimaran_cli.ctl.rows import Row, limit_option, list_rows
 from trimaran_cli.ctl.session import for_stored_values, run
 from trimaran_client.client import Client
-from trimaran_client.queues.work_queue import WorkQueue
+from trimaran_client.queues.work_queue import DeadLetter, WorkQueue
 
 
 @command("list", words="QUEUE")
 @limit_option
 def list_(settings: Settings, words: tuple[str, ...], limit: int) -> None:
-    """List the dead letters of QUEUE, with their IDs and values."""
+    """List the dead letters of QUEUE, with their IDs, values, numbers of attempts and last errors."""
     if len(words) != 1:
         bad_args("dead-letter list needs one argument: the name of a queue")
 
     async def read(client: Client, most: int) -> list[Row]:
         letters = await WorkQueue(client, key_bytes(words[0])).dead_letters(limit=most)
-        return [{"id": each.id.encode(), "value": each.value} for each in letters]
+        return list(map(_row, letters))
 
-    list_rows(settings, "dead letters", ("id", "value"), limit, read)
+    list_rows(settings, "dead letters", ("id", "value", "attempts", "error"), limit, read)
+
+
+def _row(letter: DeadLetter) -> Row:
+    error = None if letter.error is None else letter.error.encode(errors="backslashreplace")
+    return {"id": letter.id.encode(), "value": letter.value, "attempts": letter.attempts, "error": error}
 
 
 @command("requeue", words="QUEUE ID")

@@ -11,13 +11,14 @@ from typing import Final, NamedTuple, cast
 
 from trimaran.api.errors import ApiError
 from trimaran_client.backend import Backend
+from trimaran_client.background.worker import described
 from trimaran_client.lifetime import NotOpen
 from trimaran_client.locks.claim import Claim
 from trimaran_client.locks.session import BaseSession
 from trimaran_client.locks.states import State
 from trimaran_client.log_relay import LOG
 from trimaran_client.outage import is_outage, retry_during_outage
-from trimaran_client.queues.job_keys import QueueKeys, RetryPolicy
+from trimaran_client.queues.job_keys import Failure, QueueKeys, RetryPolicy
 from trimaran_client.requests import Compare, Delete, Get, Key, Op, Put, Txn
 from trimaran_client.system import SYSTEM
 from trimaran_client.timeouts import one_call
@@ -129,7 +130,7 @@ class Job(Claim):
         """
         self._check_unsettled()
         if self._is_stuck or self.attempt >= self._policy.attempts_max:
-            await self._fail()
+            await self._fail("its consumer released it")
         else:
             await self.leave()
 
@@ -142,7 +143,7 @@ class Job(Claim):
         elif error is None or isinstance(error, Exception) or self._is_stuck:
             if error is None:
                 self.check()
-            await self._fail()
+            await self._fail("its acknowledgement failed" if error is None else described(error).removesuffix(": "))
 
     async def _claim(self, backend: Backend) -> None:
         """Count an attempt, and read the job. It is released if another consumer was first, and waits if it needs `_prepare`."""
@@ -181,8 +182,9 @@ class Job(Claim):
         is_dead = self.attempt > self._policy.attempts_max
         place = self._keys.dead + self._id if is_dead else self._keys.retry(self._id, SYSTEM.unix_time(), 0)
         is_unchanged = Key(self.key).mod_revision == self.create_revision  # a write to the claim rejects a late move
+        failure = Failure(self.attempt - 1, "its consumer stopped or lost its lease, or the error could not be stored")
         try:
-            result = await self.session.client.do(self._move(place, is_unchanged))
+            result = await self.session.client.do(self._move(place, is_unchanged, failure))
         except ApiError as error:
             if is_outage(self._backend, error):
                 raise
@@ -227,7 +229,7 @@ class Job(Claim):
             await self.session.orphan()
         self._end()
 
-    async def _fail(self) -> None:
+    async def _fail(self, reason: str) -> None:
         """Schedule the next attempt, or make the job a dead letter."""
         if self.lost:
             self._move_to(State.RELEASING)
@@ -236,7 +238,7 @@ class Job(Claim):
         delay_s = self._policy.delay_after_s(self.attempt)
         place = self._keys.dead + self._id if is_dead else self._keys.retry(self._id, SYSTEM.unix_time(), delay_s)
         try:
-            result = await self._leave(self._move(place, self.held))
+            result = await self._leave(self._move(place, self.held, Failure(self.attempt, reason)))
         except ApiError as error:
             LOG.warning("job %s could not be moved to %r, and waits for its lease to end: %s", self.id, place, error)
             await self.session.orphan()  # it must not come back in a tight loop
@@ -244,13 +246,13 @@ class Job(Claim):
             if is_dead and result and result.results[0]:
                 self._log_death(self.attempt)
 
-    def _move(self, place: bytes, is_claimed: Compare) -> Txn:
+    def _move(self, place: bytes, is_claimed: Compare, failure: Failure) -> Txn:
         """Build the transaction that moves the job. It has no effect once the job is acknowledged or deleted."""
         ops: list[Op] = [Put(place, self.value, self._own_lease)]
         if place != self._place:
             ops.append(Delete(self._place))
         if place.startswith(self._keys.dead):
-            ops.append(Delete(self._attempts))
+            ops += Delete(self._attempts), Put(self._keys.errors + self._id, failure.encode(), self._own_lease)
         return Txn((is_claimed, Key(self._place).mod_revision == self._placed_revision), tuple(ops))
 
     def _log_death(self, attempts: int) -> None:

@@ -4,6 +4,7 @@
     {name}/retries/{due}/{delay}/{id}   a job that was delivered before. Both times are in milliseconds.
     {name}/delayed/{due}/{delay}/{id}   a new job with a delay. Kept apart, so that many of these cannot hide a retry.
     {name}/.dead/{id}                   a job that has used up its attempts.
+    {name}/.errors/{id}                 why it did: a Failure.
     {name}/claims/{id}                  exists while a consumer has the job, on a lease that has no other key.
     {name}/attempts/{id}                put with each claim, so its version, less its value if any, counts the deliveries.
     {name}/.idle/{revision}-{lease}     an idle consumer (idle_line.py).
@@ -15,6 +16,7 @@ Invariant: until it is acknowledged, a job is in exactly one of the first four p
 
 from __future__ import annotations
 
+import json
 import math
 from dataclasses import dataclass
 from typing import Final, NamedTuple
@@ -48,6 +50,25 @@ class RetryPolicy:
         return min(math.ldexp(self.delay_s, min(attempt - 1, 64)), self.delay_max_s)
 
 
+class Failure(NamedTuple):
+    """How a job became a dead letter. Stored as a JSON object."""
+
+    attempts: int | None = None
+    error: str | None = None
+
+    def encode(self) -> bytes:
+        return json.dumps(self._asdict()).encode()
+
+    @classmethod
+    def decode(cls, value: bytes) -> Failure:
+        """A damaged record must not hide its dead letter."""
+        try:
+            found = json.loads(value)
+            return cls(int(found["attempts"]), str(found["error"]))
+        except (ValueError, LookupError, TypeError, OverflowError, RecursionError):
+            return cls()
+
+
 class Waiting(NamedTuple):
     """A job in the queue. Tuples compare by the revision at which they got their place."""
 
@@ -73,6 +94,7 @@ class QueueKeys:
         self.delayed = name + b"/delayed/"
         self.places = (self.jobs, self.retries, self.delayed)
         self.dead = name + b"/.dead/"
+        self.errors = name + b"/.errors/"
         self.idle = name + b"/.idle/"
         self.claims = name + b"/claims/"
         self.attempts = name + b"/attempts/"

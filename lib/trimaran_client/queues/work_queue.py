@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import timedelta
 from functools import partial
 from typing import Final, TypedDict
@@ -23,7 +23,7 @@ from trimaran_client.queues.consumer import Consumer, ConsumingWorker, JobForThr
 from trimaran_client.queues.delivery import Delivery, read_together
 from trimaran_client.queues.idle_line import IdleLine
 from trimaran_client.queues.job import Job
-from trimaran_client.queues.job_keys import QueueKeys, RetryPolicy
+from trimaran_client.queues.job_keys import Failure, QueueKeys, RetryPolicy
 from trimaran_client.requests import Delete, Get, Key, KeyLike, Put, encode_key, prefix_bounds
 from trimaran_client.system import SYSTEM
 from trimaran_client.timeouts import one_call
@@ -37,10 +37,18 @@ _LAST_READING: Final[WeakKeyDictionary[object, tuple[int, int]]] = WeakKeyDictio
 
 @dataclass(frozen=True, slots=True)
 class DeadLetter:
-    """A job that has used up its attempts."""
+    """A job that has used up its attempts. Two are equal if their `id` and `value` are.
+
+    Attributes:
+        attempts: how often it was delivered.
+        error: how the last attempt ended, such as "KeyError: 'name'", in up to 500 characters. Both are None if
+            the consumer ran release 0.8, or if the server refused to move the job.
+    """
 
     id: str
     value: bytes
+    attempts: int | None = field(default=None, compare=False)
+    error: str | None = field(default=None, compare=False)
 
 
 class WorkQueueOptions(TypedDict, total=False):
@@ -203,12 +211,20 @@ class WorkQueue(Named):
                 self._client.backend, [Get(prefix + first, end, limit), Get(claims + first, claims_end)]
             )
             values = {kv.key.removeprefix(prefix): kv.value for kv in moved}
+            failures = await self._failures(list(values))
             for claim in list(filter(self._keys.is_parked, claimed))[: limit or None]:
                 job = await self._client.get(self._keys.all + claim.value)
                 values[claim.key.removeprefix(claims)] = b"" if job is None else job.value
         return [
-            DeadLetter(name.decode(errors="backslashreplace"), values[name]) for name in sorted(values)[: limit or None]
+            DeadLetter(name.decode(errors="backslashreplace"), values[name], *failures.get(name, ()))
+            for name in sorted(values)[: limit or None]
         ]
+
+    async def _failures(self, names: list[bytes]) -> dict[bytes, Failure]:
+        """Those of the dead letters with these sorted IDs."""
+        prefix = self._keys.errors
+        page = await self._client.request(Get(prefix + names[0], prefix + names[-1] + b"\0")) if names else ()
+        return {kv.key.removeprefix(prefix): Failure.decode(kv.value) for kv in page}
 
     async def requeue(self, job_id: str) -> bool:
         """Move a dead letter to the back of the queue, to start again at attempt 1. Returns False if there is no such letter.
@@ -222,7 +238,8 @@ class WorkQueue(Named):
             kv = await self._client.get(self._keys.dead + name)
             if kv is None:
                 return await self._unpark(name, discards=False)
-            move = Delete(kv.key), Put(self._keys.retry(name, SYSTEM.unix_time(), 0), kv.value, kv.lease)
+            retry = Put(self._keys.retry(name, SYSTEM.unix_time(), 0), kv.value, kv.lease)
+            move = Delete(kv.key), Delete(self._keys.errors + name), retry
             return bool(await self._client.txn(compare=[Key(kv.key).mod_revision == kv.mod_revision], success=move))
 
     async def discard(self, job_id: str) -> bool:
@@ -233,9 +250,11 @@ class WorkQueue(Named):
         """
         name = job_id.encode()
         with one_call(self._client.backend, "discard"):
-            return bool((await self._client.delete(self._keys.dead + name)).deleted) or await self._unpark(
-                name, discards=True
-            )
+            letter = self._keys.dead + name
+            deletes = Delete(letter), Delete(self._keys.errors + name)
+            if await self._client.txn(compare=[Key(letter).exists], success=deletes):
+                return True
+            return await self._unpark(name, discards=True)
 
     async def _unpark(self, name: bytes, *, discards: bool) -> bool:
         claim = await self._client.get(self._keys.claims + name)

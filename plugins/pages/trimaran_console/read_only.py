@@ -34,7 +34,12 @@ READS: Final = frozenset(
         "Auth/RoleList",
         "Auth/RoleGet",
     )
-) | {"/trimaran.History/Times", "/trimaran.Diagnostics/Top", "/trimaran.Diagnostics/Leases"}
+) | {
+    "/trimaran.History/Times",
+    "/trimaran.Diagnostics/Top",
+    "/trimaran.Diagnostics/Leases",
+    "/trimaran.Authorization/CanI",
+}
 #: This RPC both lists and changes alarms.
 ALARM: Final = "/etcdserverpb.Maintenance/Alarm"
 

@@ -15,11 +15,12 @@ import click
 import pytest
 import trustme
 
+from tests import servers
 from tests.lib.server.metrics.scraping import scrape
 from tests.plugins.transport.certificates import member_files
 from tests.servers import Server, free_port, running, trimaran
 from tests.system.cluster.harness import wait_for
-from trimaran import connect_blocking
+from trimaran import connect_blocking, errors
 from trimaran.api.errors import LearnerNotReady
 from trimaran_cli.serve import serve
 from trimaran_client.blocking import BlockingRemoteClient
@@ -186,11 +187,21 @@ def with_a_collector(directory: Path, flag: str) -> None:
         assert bool(collector.requests) == (flag == "--enable-distributed-tracing")
 
 
+def with_a_policy_for_anyone(folder: Path, flag: str) -> None:
+    """The flag overrides the policy."""
+    policy = folder / "policy.toml"
+    policy.write_text('[roles.all]\nanonymous = true\nallow = [{ prefix = "", access = "readwrite" }]')
+    server = servers.trimaran(folder, flag, "--authorization=policy", f"--policy-file={policy}")
+    with servers.running(server), connect_blocking(server.url) as client, pytest.raises(errors.UserEmpty):
+        client.put("k", b"v")
+
+
 SCENARIOS: dict[str, Callable[[Path, str], None]] = {
     "auto_compaction_mode": with_compaction,
     "auto_tls": with_a_self_signed_certificate,
     "backup_restore": lambda folder, flag: alone(folder, flag, f"--backup-url={folder}"),
     "client_cert_auth": with_client_certificates,
+    "client_cert_optional": with_a_policy_for_anyone,
     "discovery_insecure_skip_tls_verify": with_discovery_over_tls,
     "discovery_insecure_transport": with_discovery_over_tls,
     "enable_distributed_tracing": with_a_collector,

@@ -2,14 +2,13 @@
 
 import pytest
 
+from tests.kernel.member.cut_links import cut, follows
 from tests.kernel.member.plain_cluster import PlainCluster
 from trimaran.api.errors import NoLeader
 from trimaran.api.learner_policy import LearnerMode, LearnerPolicy
-from trimaran.api.messages import MemberAddRequest, PutRequest, WatchCreateRequest, WatchRequest
+from trimaran.api.messages import MemberAddRequest, WatchCreateRequest, WatchRequest
 from trimaran.member.duties.version_keeper import VersionKeeper
 from trimaran_server.upkeep import reach
-
-PUT = "/etcdserverpb.KV/Put"
 
 
 def cluster_with(role, voters=3):
@@ -24,20 +23,6 @@ def cluster_with(role, voters=3):
         VersionKeeper(peer.member).start()
         reach.start(peer.member)
     return cluster, chosen
-
-
-def cut(cluster, pairs):
-    """The first of each pair cannot dial the second."""
-    ids = {(dialer.id, listener.id) for dialer, listener in pairs}
-    cluster.lost = lambda sender, to, _: (sender, to) in ids
-    for dialer, listener in pairs:
-        dialer.member.link_down(listener.id)
-
-
-def follows(cluster, peer):
-    revision = cluster.call(cluster.leader, PUT, PutRequest(key=b"k")).header.revision
-    cluster.run(1.0)
-    return peer.member.has_leader and peer.member.store.revision == revision
 
 
 @pytest.mark.parametrize("fault", ["cannot dial", "cannot be dialed"])

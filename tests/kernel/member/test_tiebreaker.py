@@ -5,8 +5,8 @@ from itertools import pairwise
 
 import pytest
 
+from tests.kernel.member.cut_links import cut, follows
 from tests.kernel.member.plain_cluster import PlainCluster
-from tests.kernel.member.test_one_way_links import cut, follows
 from trimaran.member.duties.version_keeper import VersionKeeper
 from trimaran_server.upkeep import reach, tiebreaker
 

@@ -1,6 +1,6 @@
 // Alarms: the active ones, what each forbids, and how to resolve it.
 
-import { call } from "./api.js";
+import { call, change } from "./api.js";
 import { button, h, hex, row, table } from "./dom.js";
 import { poll } from "./polling.js";
 import { guarded } from "./problem.js";
@@ -32,7 +32,7 @@ export function alarms(place, { signal, write }) {
       MEANINGS[alarm.alarm] ?? "An alarm type that this version does not know.",
       write ? button("Disarm", () => guarded(notice, "Alarm", async () => {
         notice.replaceChildren();
-        await call("maintenance/alarm", { action: "DEACTIVATE", memberID: id, alarm: alarm.alarm });
+        await change("maintenance/alarm", { action: "DEACTIVATE", memberID: id, alarm: alarm.alarm });
         await load();
       }), { class: "danger" }) : ""]);
   }

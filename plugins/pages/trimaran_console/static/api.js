@@ -3,9 +3,7 @@
 // The token is only kept in this variable. A browser would send a cookie automatically, and would write web storage to disk
 // with its session. So a reloaded page must log in again.
 
-const secret = new URLSearchParams(location.search).get("token");
-/** `trimaran console` requires the secret from the address that it has printed. */
-export const COMMAND_HEADERS = secret ? { "trimaran-console-token": secret } : {};
+import { send } from "./contact.js";
 
 let token = "";
 /** Called when the member does not accept the token, or requires one. */
@@ -23,24 +21,32 @@ export class ApiError extends Error {
   }
 
   get needsLogin() {
-    return this.code === 16 || this.message.includes("user name is empty");
+    return this.code === 16 || /user name is empty|invalid auth token|revision of auth store is old/.test(this.message);
+  }
+
+  /** Whether it got no response, or gRPC's DEADLINE_EXCEEDED or UNAVAILABLE. It may succeed later, or have succeeded. */
+  get isOutage() {
+    return [0, 4, 14].includes(this.code);
   }
 
   /** Whether the member refuses this page's address, so that a login would not help. */
-  get isOriginRefused() {
-    return this.message.includes("add it to --cors");
+  get isAddressRefused() {
+    return this.message.includes("add it to --cors") || this.message.includes(WITHOUT_SECRET);
   }
 
   get advice() {
     const found = ADVICE.find(([words]) => this.message.includes(words));
-    return found ? found[1] : "";
+    const doubt = this.wasChange ? "The change may or may not have been made, and is not repeated: check, and try again. " : "";
+    return doubt + (found ? found[1] : "");
   }
 }
 
 /** The response is longer than the call's `bytes_max`. */
 export class TooLarge extends Error {}
 
+const WITHOUT_SECRET = "open the address that";
 const ADVICE = [
+  [WITHOUT_SECRET, "The token in this page's address is missing or wrong. Each start of the command prints a new one."],
   ["required revision has been compacted", "That revision has been compacted: choose a newer revision. Older keys are in the backups: see docs/backup.md."],
   ["that time is ambiguous", "Choose one of those revisions instead: a key's history shows what each one changed."],
   ["future revision", "This member has not reached that revision: choose an older one, or see its lag in Members."],
@@ -52,7 +58,7 @@ const ADVICE = [
   ["database space exceeded", "Compact and defragment, then disarm the alarm; see docs/disaster-recovery.md."],
   ["too many requests", "The member is busy. Try again in a moment."],
   ["404", "The member's JSON gateway is disabled (enable_grpc_gateway); the console needs it."],
-  ["is not responding", "It may be stopped, or the network is down. The console keeps retrying."],
+  ["is not responding", "It may be stopped, or the network is down."],
 ];
 
 /**
@@ -66,10 +72,24 @@ export async function call(path, request = {}, { signal, metadata = {}, bytes_ma
     body = bytes_max === Infinity ? await response.json() : JSON.parse(await boundedText(response, bytes_max));
   } catch (error) {
     if (error.name === "AbortError" || error instanceof TooLarge) throw error;
+    if (error instanceof TypeError) throw silence();
     throw new ApiError(0, `HTTP ${response.status} without a JSON body`);
   }
   if (!response.ok) throw failed(body);
   return body;
+}
+
+/** A call that changes something. It is never aborted, and its error says if the outcome is unknown. */
+export async function change(path, request) {
+  try {
+    return await call(path, request);
+  } catch (error) {
+    throw Object.assign(error, { wasChange: error.isOutage });
+  }
+}
+
+export function silence() {
+  return new ApiError(0, "this member is not responding");
 }
 
 async function boundedText(response, bytes_max) {
@@ -89,7 +109,7 @@ async function boundedText(response, bytes_max) {
 /** A call whose response is a stream: yields the messages in order, until `signal`. */
 export async function* stream(path, requests, signal) {
   const response = await post(path, requests.map((request) => JSON.stringify(request)).join("\n"), signal, {});
-  if (!response.ok) throw failed(await response.json());
+  if (!response.ok) throw await response.json().then(failed, () => new ApiError(0, `HTTP ${response.status} without a JSON body`));
   const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
   let text = "";
   try {
@@ -105,28 +125,26 @@ export async function* stream(path, requests, signal) {
       }
     }
   } catch (error) {
-    throw error instanceof TypeError ? new ApiError(0, "this member is not responding any more") : error;
+    throw error instanceof TypeError ? silence() : error;
   } finally {
     reader.cancel().catch(() => {}); // the stream has ended in any case
   }
 }
 
 async function post(path, body, signal, metadata) {
-  const headers = { "content-type": "application/json", ...COMMAND_HEADERS };
+  const headers = { "content-type": "application/json" };
   if (token) headers.authorization = token;
   for (const [name, value] of Object.entries(metadata)) headers[`grpc-metadata-${name}`] = value;
   try {
-    return await fetch(`/v3/${path}`, {
-      method: "POST", headers, body, signal, cache: "no-store", credentials: "same-origin", redirect: "error",
-    });
+    return await send(`/v3/${path}`, { method: "POST", headers, body, signal });
   } catch (error) {
     if (error.name === "AbortError") throw error;
-    throw new ApiError(0, "this member is not responding");
+    throw silence();
   }
 }
 
-/** The error in a body, in the format of either gateway version. */
-function failed(body) {
+/** The error in a body, in the format of either gateway version. If it needs a login, the user is asked for one. */
+export function failed(body) {
   const inner = typeof body.error === "object" ? body.error : body;
   const error = new ApiError(Number(inner.code ?? inner.grpc_code ?? 2), inner.message ?? String(body.error));
   if (error.needsLogin) {

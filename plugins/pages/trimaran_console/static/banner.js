@@ -1,12 +1,14 @@
-// The banner above every view: unreachable members, a missing leader, and active alarms.
+// The banner above every view: lost contact, unreachable members, a missing leader, and active alarms.
 
 import { MEANINGS } from "./alarms.js";
 import { call } from "./api.js";
-import { h, hex } from "./dom.js";
+import { heardAt, promptly } from "./contact.js";
+import { clockTime, h, hex } from "./dom.js";
 import { status } from "./members.js";
 import { poll } from "./polling.js";
 
 const PAUSE_MS = 3000;
+const CONTACT_PAUSE_MS = 1000;
 /** gRPC's DEADLINE_EXCEEDED and UNAVAILABLE. Other errors, such as a denied permission, do not mean that a member is down. */
 const UNREACHABLE = [4, 14];
 
@@ -14,16 +16,24 @@ const UNREACHABLE = [4, 14];
 export function watchHealth(banner, badge, signal) {
   const findings = { Members: [], Alarms: [] };
   let rendered = "";
+  let hasContact = true;
 
   function render() {
-    const lines = Object.entries(findings).flatMap(([view, found]) => found.map((text) => [text, view]));
+    const lines = hasContact ? Object.entries(findings).flatMap(([view, found]) => found.map((text) => [text, view]))
+      : [[`No contact with this member: nothing on this page is newer than ${clockTime(heardAt)}. The console keeps retrying.`]];
     // Screen readers announce an alert again whenever it is replaced.
     if (JSON.stringify(lines) === rendered) return;
     rendered = JSON.stringify(lines);
     banner.hidden = lines.length === 0;
     banner.replaceChildren(...lines.map(([text, view]) =>
-      h("p", {}, text, " ", h("a", { href: `#${view.toLowerCase()}` }, `See ${view}`))));
+      h("p", {}, text, view && [" ", h("a", { href: `#${view.toLowerCase()}` }, `See ${view}`)])));
   }
+
+  poll(async () => {
+    // Even a refusal shows that the member is there.
+    hasContact = await promptly(call("cluster/member/list", {}, { signal })).then(() => true, (error) => error.code !== 0);
+    if (!signal.aborted) render();
+  }, CONTACT_PAUSE_MS, signal);
 
   // Each check has its own loop, because listing alarms blocks while there is no quorum.
   for (const [view, check] of [["Members", checkMembers], ["Alarms", checkAlarms]]) {

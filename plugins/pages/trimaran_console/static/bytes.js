@@ -9,7 +9,7 @@ const decoder = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
 const encoder = new TextEncoder();
 /** Control characters except tab and line feed; soft hyphens, zero widths, text direction, line separators, BOM, tags. */
 const UNSEEN = /[\u0000-\u0008\u000b-\u001f\u007f-\u009f\u00ad\u061c\u115f\u1160\u180e\u200b-\u200f\u2028-\u202f\u2060-\u206f\u3164\ufeff\ufff9-\ufffb]|[\u{e0000}-\u{e0fff}]/gu;
-const UNSEEN_OF_LINE = /[\t\n]/g;
+const UNSEEN_OF_LINE = /[\t\n]|^\p{Zs}|\p{Zs}$/gu;
 
 export function fromBase64(text) {
   return Uint8Array.from(atob(text ?? ""), (char) => char.charCodeAt(0));
@@ -47,7 +47,7 @@ export function typed(text) {
     from = match.index + match[0].length;
   }
   parts.push(encoder.encode(text.slice(from)));
-  return join(...parts);
+  return joinAll(parts);
 }
 
 /** The bytes in the form that `typed` reads. */
@@ -59,6 +59,11 @@ export function untyped(bytes) {
 }
 
 export function join(...parts) {
+  return joinAll(parts);
+}
+
+/** For more parts than a call takes. */
+function joinAll(parts) {
   const joined = new Uint8Array(parts.reduce((length, part) => length + part.length, 0));
   let at = 0;
   for (const part of parts) {
@@ -93,17 +98,12 @@ export function after(key) {
   return join(key, Uint8Array.of(0));
 }
 
-/** A span that shows at most `bytes_max` bytes. In a single line, tabs and line feeds are escaped too. */
+/** A span that shows at most `bytes_max` bytes. In a single line, tabs, line feeds and spaces at its ends are escaped too. */
 export function shown(bytes, { line = false, bytes_max = 65536 } = {}) {
   const part = bytes.length > bytes_max ? cut(bytes, bytes_max) : bytes;
   const text = asText(part);
-  const span = h("bdi", { class: line ? "bytes line" : "bytes", dir: "auto" });
-  if (text === null) {
-    span.dir = "ltr";
-    span.append(h("span", { class: "escape" }, "hex "), toHex(part));
-  } else {
-    span.append(...escaped(text, line));
-  }
+  const content = text === null ? [h("span", { class: "escape" }, "hex "), toHex(part)] : escaped(text, line);
+  const span = h("bdi", { class: line ? "bytes line" : "bytes", dir: text === null ? "ltr" : "auto" }, content);
   if (part.length < bytes.length) span.append(h("span", { class: "escape" }, ` … of ${bytes.length} bytes`));
   if (bytes.length === 0) span.append(h("span", { class: "quiet" }, "empty"));
   return span;
@@ -115,6 +115,7 @@ export function escaped(text, line = false) {
   let from = 0;
   const found = [...text.matchAll(UNSEEN), ...(line ? text.matchAll(UNSEEN_OF_LINE) : [])];
   for (const match of found.sort((one, other) => one.index - other.index)) {
+    if (match.index < from) continue; // both patterns have matched it
     if (match.index > from) nodes.push(text.slice(from, match.index));
     nodes.push(h("span", { class: "escape" }, escape(match[0])));
     from = match.index + match[0].length;

@@ -15,8 +15,9 @@ export function diff(from, to) {
   const text = asText(from) !== null && asText(to) !== null;
   const lines = edits(lined(from, text), lined(to, text));
   if (lines.every(([kind]) => kind === "same")) return h("p", { class: "quiet" }, "The two values are the same.");
-  const items = folded(lines).slice(0, LINES_SHOWN_MAX).map(item);
-  if (lines.length > LINES_SHOWN_MAX) items.push(h("li", { class: "quiet" }, "… more lines are not shown"));
+  const relevant = folded(lines);
+  const items = relevant.slice(0, LINES_SHOWN_MAX).map(item);
+  if (relevant.length > LINES_SHOWN_MAX) items.push(h("li", { class: "quiet" }, "… more lines are not shown"));
   return h("ol", { class: "diff", tabindex: "0", "aria-label": "Difference" }, items);
 }
 

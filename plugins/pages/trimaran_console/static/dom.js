@@ -8,7 +8,9 @@ export function h(tag, attributes = {}, ...children) {
     else if (value === true) element.setAttribute(name, "");
     else if (value !== false && value !== null && value !== undefined) element.setAttribute(name, String(value));
   }
-  element.append(...children.flat(Infinity).filter((child) => child !== null && child !== undefined));
+  for (const child of children.flat(Infinity)) { // there may be too many for one call
+    if (child !== null && child !== undefined) element.append(child);
+  }
   return element;
 }
 
@@ -70,6 +72,19 @@ export function size(value) {
     left /= 1024;
   }
   return "";
+}
+
+export function clockTime(date = new Date()) {
+  return date.toLocaleTimeString("en-GB");
+}
+
+/** Advice, in which a command stands between backticks. */
+export function withCode(text, show = (part) => part) {
+  return text.split(/`([^`]+)`/).map((part, at) => (at % 2 ? h("code", {}, show(part)) : show(part)));
+}
+
+export function leaseId(id) {
+  return hex(id).padStart(16, "0");
 }
 
 /** Ids in the format of etcd's tools. */

@@ -1,7 +1,8 @@
 // Health: the findings of `trimaran doctor`, and the state of the backup. The member applies the rules.
 
+import { escaped } from "./bytes.js";
 import { Unavailable, plain, report } from "./diagnostics.js";
-import { counted, h } from "./dom.js";
+import { counted, h, withCode } from "./dom.js";
 import { poll } from "./polling.js";
 import { guarded } from "./problem.js";
 
@@ -33,7 +34,7 @@ function parts({ findings, members, not_checked, backup }) {
 function finding({ check, severity, summary, evidence, next_step }) {
   return h("div", { class: `finding ${severity}` },
     h("strong", {}, `${severity.toUpperCase()}: `, plain(summary)), ` [${check}]`,
-    h("div", {}, "Evidence: ", plain(evidence)), h("div", {}, "Next: ", plain(next_step)));
+    h("div", {}, "Evidence: ", withCode(evidence, escaped)), h("div", {}, "Next: ", withCode(next_step, escaped)));
 }
 
 function backupState(backup) {

@@ -1,9 +1,10 @@
 // One key: its value at a revision, its history, and the difference between any two values.
 
-import { call } from "./api.js";
-import { fromBase64, shown, toBase64, toHex, typed, untyped } from "./bytes.js";
+import { call, change } from "./api.js";
+import { fromBase64, shown, toBase64, toHex } from "./bytes.js";
 import { diff } from "./diff.js";
-import { button, count, counted, h, hex, row, table } from "./dom.js";
+import { button, count, counted, h, leaseId, row, table } from "./dom.js";
+import { valueEditor } from "./editor.js";
 import { History } from "./history.js";
 import { guarded } from "./problem.js";
 import { revertPanel } from "./revert.js";
@@ -18,16 +19,15 @@ export function keyPanel(place, key, revision, { signal, write }, changed, rever
   const revert = () => revertPanel(place, { key, isPrefix: false }, revision, { signal, write }, reverted);
   const current = h("div", {}, h("p", { class: "quiet" }, "Reading…"));
   const past = h("div", {});
-  const notice = h("div", {});
   const href = fragment("keys", { key, revision: revision === "0" ? null : revision });
   place.replaceChildren(h("h3", { class: "key" }, h("a", { href }, shown(key, { line: true, bytes_max: 2000 }))),
-    notice, current, past);
+    current, past);
 
   guarded(current, "Key", async () => {
     const response = await call("kv/range", { key: toBase64(key), revision }, { signal });
     const kv = response.kvs?.[0];
     current.replaceChildren(...(kv ? valueOf(kv) : [h("p", { class: "quiet" }, "There is no such key at this revision.")]),
-      ...(write && revision === "0" ? writing(key, kv, notice, changed) : []),
+      ...(write && revision === "0" ? writing(key, kv, changed) : []),
       revision === "0" ? "" : h("p", {}, button("Revert this key…", revert)));
     await guarded(past, "History", () => historyOf(past, new History(key, response.header.revision), signal));
   });
@@ -41,7 +41,7 @@ function valueOf(kv) {
   return [
     facts({
       "Created at": count(kv.create_revision), "Changed at": count(kv.mod_revision), Version: count(kv.version),
-      Lease: kv.lease ? hex(kv.lease) : "none", Size: counted(value.length, "byte"),
+      Lease: kv.lease ? leaseId(kv.lease) : "none", Size: counted(value.length, "byte"),
     }),
     h("div", { class: "bar" }, h("label", {}, "Value", form)), box];
 }
@@ -104,32 +104,47 @@ async function historyOf(place, history, signal) {
 }
 
 /** The controls for changes; only shown if the console may write. */
-function writing(key, kv, notice, changed) {
-  const text = h("textarea", { name: "value", spellcheck: "false", "aria-label": "New value" });
-  text.value = kv ? untyped(fromBase64(kv.value)) : "";
-  /** Write only if the key has not changed since it was read, so that no unseen value is overwritten. */
-  const unchanged = { key: toBase64(key), target: "MOD", result: "EQUAL", mod_revision: kv?.mod_revision ?? "0" };
+function writing(key, kv, changed) {
+  const editor = valueEditor("value", "New value", fromBase64(kv?.value));
+  const notice = h("div", {});
+  const name = toBase64(key);
 
-  async function commit(doing, success) {
-    await guarded(notice, doing, async () => {
+  /** Write only if the key still is as `seen`, so that no unseen value is overwritten. `value` is null to delete it. */
+  function commit(value, seen) {
+    return guarded(notice, value ? "Put" : "Delete", async () => {
       notice.replaceChildren();
-      const { succeeded } = await call("kv/txn", { compare: [unchanged], success: [success] });
+      const { succeeded, responses } = await change("kv/txn", {
+        compare: [{ key: name, target: "MOD", result: "EQUAL", mod_revision: seen?.mod_revision ?? "0" }],
+        success: [value ? { request_put: { key: name, value: toBase64(value), lease: seen?.lease ?? "0" } }
+          : { request_delete_range: { key: name } }],
+        failure: [{ request_range: { key: name } }],
+      });
       if (succeeded) changed();
-      else notice.replaceChildren(h("p", { class: "problem", role: "alert" }, "The key has changed since it was read: reload it."));
+      else notice.replaceChildren(conflict(value, responses[0].response_range.kvs?.[0]));
     });
+  }
+
+  function conflict(value, newer) {
+    const theirs = fromBase64(newer?.value);
+    const again = () => commit(value && editor.read(), newer);
+    return h("div", { class: "problem", role: "alert" },
+      h("p", {}, "The key has changed since it was read, so nothing was written. ", newer ? "Its value is now:" : "It has been deleted."),
+      newer && h("div", { class: "value", tabindex: "0", "aria-label": "Newer value" }, shown(theirs)),
+      newer && value && [h("p", {}, "Your draft would change it like this:"), diff(theirs, value)],
+      h("p", {}, button(value ? "Write my draft anyway" : "Remove it anyway", again, { class: "danger" })));
   }
 
   function put(event) {
     event.preventDefault();
-    commit("Put", { request_put: { key: toBase64(key), value: toBase64(typed(text.value)), lease: kv?.lease ?? "0" } });
+    commit(editor.read(), kv);
   }
 
   function remove() {
-    if (confirm("Delete this key?")) commit("Delete", { request_delete_range: { key: toBase64(key) } });
+    if (confirm("Delete this key?")) commit(null, kv);
   }
 
   return [h("details", {}, h("summary", {}, "Change"),
-    h("form", { onsubmit: put }, text,
-      h("span", { class: "quiet" }, "\\n, \\t, \\\\ and \\xHH stand for bytes that cannot be typed."),
-      h("button", { type: "submit" }, "Put"), kv ? button("Delete", remove, { class: "danger" }) : ""))];
+    h("form", { onsubmit: put }, editor.elements,
+      h("button", { type: "submit" }, "Put"), kv ? button("Delete", remove, { class: "danger" }) : ""),
+    notice)];
 }

@@ -2,7 +2,7 @@
 
 import { asText, equal, shown, typed, untyped } from "./bytes.js";
 import { createForm } from "./create.js";
-import { button, count, counted, h, hex, link, row, table } from "./dom.js";
+import { button, count, counted, h, leaseId, link, row, table } from "./dom.js";
 import { exportKeys } from "./export.js";
 import { oldestRevision } from "./history.js";
 import { keyPanel } from "./key.js";
@@ -17,9 +17,9 @@ const SETTLE_MS = 120;
 const EMPTY = new Uint8Array();
 
 export function keys(place, context) {
-  const { signal, given, write } = context;
+  const { signal, given, write, home } = context;
   let selected = given.key?.length ? given.key : null;
-  let prefix = given.prefix ?? parent(selected ?? EMPTY);
+  let prefix = given.prefix ?? defaultPrefix();
   let query = { needle: given.search ?? EMPTY, inValues: "values" in given };
   let starts = [null];
   /** The revision to show: "0" for the newest. On later pages, the revision of the first page. */
@@ -57,10 +57,14 @@ export function keys(place, context) {
     clearTimeout(timer);
   });
 
+  function defaultPrefix() {
+    return selected ? parent(selected) : home;
+  }
+
   function updateUrl(options) {
     const searching = query.needle.length > 0;
     remember("keys", {
-      key: selected, prefix: equal(prefix, parent(selected ?? EMPTY)) ? null : prefix, search: searching ? query.needle : null,
+      key: selected, prefix: equal(prefix, defaultPrefix()) ? null : prefix, search: searching ? query.needle : null,
       values: searching && query.inValues ? "1" : null, revision: revision === "0" ? null : revision,
     }, options);
   }
@@ -76,14 +80,24 @@ export function keys(place, context) {
     input.value = untyped(bytes);
     updateUrl();
     restart();
+    closeRevert();
+  }
+
+  /** Every action applies to what the fields show, even if they were not submitted. Returns whether they had changed. */
+  function readFields() {
+    const before = [prefix, query.needle];
+    prefix = typed(input.value);
+    query = { needle: typed(search.value), inValues: inValues.checked };
+    return !(equal(before[0], prefix) && equal(before[1], query.needle));
   }
 
   function submit() {
-    query = { needle: typed(search.value), inValues: inValues.checked };
-    open(typed(input.value));
+    readFields();
+    open(prefix);
   }
 
   async function download() {
+    if (readFields()) open(prefix);
     exporting.disabled = true;
     exported.replaceChildren("Exporting…");
     await guarded(exported, "Export", async () => {
@@ -103,6 +117,7 @@ export function keys(place, context) {
 
   function look(at, { replace = true } = {}) {
     revision = at;
+    readFields();
     now.disabled = reverting.disabled = at === "0";
     timeNotice.replaceChildren();
     updateUrl({ replace });
@@ -122,10 +137,11 @@ export function keys(place, context) {
   }
 
   function revert() {
+    if (readFields()) open(prefix);
     revertPanel(panel, { key: prefix, isPrefix: true }, revision, { ...context, signal: newPanel() }, reverted);
   }
 
-  /** A preview for another revision than the one that is shown would mislead. */
+  /** A preview for another revision or prefix than the one that is shown would mislead. */
   function closeRevert() {
     if (!panel.querySelector("#revert")) return;
     newPanel();
@@ -196,8 +212,8 @@ export function keys(place, context) {
         { class: "folder" });
     }
     const chosen = selected !== null && equal(key, selected);
-    const line = row([link(shown(key, { line: true, bytes_max: 300 }), () => { select(key); updateUrl(); }), { number: count(kv.version) },
-      { number: count(kv.mod_revision) }, kv.lease ? hex(kv.lease) : ""], { class: chosen ? "marked" : null });
+    const line = row([link(shown(key, { line: true, bytes_max: 300 }), () => choose(key)), { number: count(kv.version) },
+      { number: count(kv.mod_revision) }, kv.lease ? leaseId(kv.lease) : ""], { class: chosen ? "marked" : null });
     return Object.assign(line, { key });
   }
 
@@ -209,10 +225,23 @@ export function keys(place, context) {
     return reading.signal;
   }
 
+  function choose(key) {
+    select(key);
+    updateUrl();
+    panel.scrollIntoView({ block: "nearest" });
+  }
+
+  /** Stay on the same page of the list. */
+  function changed() {
+    pinned = revision;
+    load();
+    select(selected);
+  }
+
   function select(key) {
     selected = key;
     for (const each of list.querySelectorAll("tr")) each.classList.toggle("marked", each.key !== undefined && equal(each.key, key));
-    keyPanel(panel, key, revision, { ...context, signal: newPanel() }, () => { load(); select(key); }, reverted);
+    keyPanel(panel, key, revision, { ...context, signal: newPanel() }, changed, reverted);
   }
   signal.addEventListener("abort", () => reading.abort());
 

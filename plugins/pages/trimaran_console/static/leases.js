@@ -1,9 +1,9 @@
 // Leases: a page at a time, with their remaining time as a countdown, and the client that renews each.
 
-import { call } from "./api.js";
+import { call, change } from "./api.js";
 import { fromBase64, shown } from "./bytes.js";
 import { Unavailable, client, diagnose } from "./diagnostics.js";
-import { button, count, counted, h, hex, link, row, table } from "./dom.js";
+import { button, count, counted, h, hex, leaseId, link, row, table } from "./dom.js";
 import { poll } from "./polling.js";
 import { guarded } from "./problem.js";
 
@@ -65,23 +65,23 @@ export function leases(place, { signal, write, show }) {
 
   function leaseRow(life) {
     const granted = Number(life.grantedTTL);
-    const bar = h("progress", { max: granted, value: Number(life.TTL ?? 0), "aria-label": `time remaining for ${hex(life.ID)}` });
+    const bar = h("progress", { max: granted, value: Number(life.TTL ?? 0), "aria-label": `time remaining for ${leaseId(life.ID)}` });
     const left = h("span", { class: "left" });
     clocks.push({ fetched_at: performance.now(), ttl: Number(life.TTL ?? 0), bar, left });
     const attached = (life.keys ?? []).map(fromBase64);
     const links = attached.slice(0, KEYS_SHOWN).map((key) =>
       h("div", {}, link(shown(key, { line: true, bytes_max: 200 }), () => show("keys", { key }))));
-    return row([h("code", {}, hex(life.ID)), h("div", { class: "bars" }, bar, left), { number: `${count(granted)} s` },
+    return row([h("code", {}, leaseId(life.ID)), h("div", { class: "bars" }, bar, left), { number: `${count(granted)} s` },
       [links, attached.length > KEYS_SHOWN ? `and ${count(attached.length - KEYS_SHOWN)} more` : ""],
       ...(holders ? [holders.get(life.ID)] : []),
       write ? button("Revoke", () => revoke(life, attached.length), { class: "danger" }) : ""], { "data-lease": hex(life.ID) });
   }
 
   async function revoke(life, keys) {
-    if (!confirm(`Revoke lease ${hex(life.ID)}, and delete its ${counted(keys, "key")}?`)) return;
+    if (!confirm(`Revoke lease ${leaseId(life.ID)}, and delete its ${counted(keys, "key")}?`)) return;
     await guarded(notice, "Revoke", async () => {
       notice.replaceChildren();
-      await call("lease/revoke", { ID: life.ID });
+      await change("lease/revoke", { ID: life.ID });
       await load();
     });
   }

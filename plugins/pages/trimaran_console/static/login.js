@@ -17,7 +17,7 @@ export function loginForm(done, error) {
     notice.replaceChildren();
     try {
       await logIn(user.value, password.value);
-      done(user.value);
+      await done(user.value);
     } catch (failure) {
       notice.replaceChildren(problem(failure, "Login"));
       password.value = "";

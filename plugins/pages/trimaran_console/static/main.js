@@ -3,14 +3,16 @@
 import { ApiError, call, logOut, whenLoggedOut } from "./api.js";
 import { alarms } from "./alarms.js";
 import { watchHealth } from "./banner.js";
+import { promptly } from "./contact.js";
 import { button, h } from "./dom.js";
+import { homePrefix } from "./home.js";
 import { keys } from "./keys.js";
 import { leases } from "./leases.js";
 import { loginForm } from "./login.js";
 import { members } from "./members.js";
 import { overview } from "./overview.js";
 import { pluginViews } from "./plugins.js";
-import { problem } from "./problem.js";
+import { problem, showUnhandled } from "./problem.js";
 import { recipes } from "./recipes.js";
 import { currentRoute, remember } from "./route.js";
 import { top } from "./top.js";
@@ -30,6 +32,7 @@ const PERMISSION_DENIED = 7;
 const main = document.querySelector("#main");
 const nav = document.querySelector("#views");
 const notice = document.querySelector("#notice");
+const failure = document.querySelector("#failure");
 const who = document.querySelector("#who");
 const badge = h("span", { class: "badge", hidden: true });
 /** Whether the page offers changes. The member also refuses calls that the page does not offer. */
@@ -38,6 +41,8 @@ const write = document.documentElement.dataset.write === "yes";
 let running = new AbortController();
 let session = new AbortController();
 let user = "";
+/** The prefix that views open on. */
+let home = new Uint8Array();
 
 /** Go to a view. `given` are its URL parameters, such as {key} for keys. */
 function show(name, given = {}) {
@@ -55,10 +60,12 @@ function render(name, given) {
   document.title = `${TITLES[name]} · trimaran console`;
   const place = h("section", { "data-view": name }, h("h2", {}, TITLES[name]));
   main.replaceChildren(place);
-  VIEWS[name](place, { signal: running.signal, write, show, user, given });
+  failure.replaceChildren();
+  VIEWS[name](place, { signal: running.signal, write, show, user, home, given });
 }
 
-function begin(name) {
+async function begin(name) {
+  home = await promptly(homePrefix(name));
   user = name;
   session = new AbortController();
   notice.hidden = true;
@@ -68,7 +75,7 @@ function begin(name) {
   nav.querySelector('[data-view="alarms"]').append(badge);
   who.replaceChildren(write ? "may write" : "read-only", user ? ` · ${user} ` : "",
     user ? button("Log out", () => { logOut(); askWho(); }) : "");
-  if (!Object.hasOwn(VIEWS, currentRoute().view)) remember("overview", {}, { replace: true });
+  if (!Object.hasOwn(VIEWS, currentRoute().view)) remember(home.length ? "keys" : "overview", {}, { replace: true });
   followUrl();
   watchHealth(notice, badge, session.signal);
 }
@@ -91,6 +98,7 @@ whenLoggedOut((error) => {
   if (!nav.hidden) askWho(error);
 });
 window.addEventListener("hashchange", followUrl);
+showUnhandled(failure);
 
 async function addPluginViews() {
   const added = await pluginViews().catch((error) => {
@@ -105,14 +113,14 @@ async function addPluginViews() {
 /** Asks for a login only if the member refuses a call without one. Authorizers may do that while `auth enable` is off. */
 async function start() {
   try {
-    await addPluginViews();
+    await promptly(addPluginViews());
     const { enabled } = await call("auth/status");
     await call("cluster/member/list").catch((error) => {
       if (enabled || error.needsLogin || error.code === PERMISSION_DENIED) throw error;
     });
-    begin("");
+    await begin("");
   } catch (error) {
-    if (error.code === 0 || error.isOriginRefused) {
+    if (error.code === 0 || error.isAddressRefused) {
       main.replaceChildren(problem(error), button("Try again", start));
     } else {
       askWho();

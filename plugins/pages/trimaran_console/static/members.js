@@ -9,6 +9,8 @@ import { poll } from "./polling.js";
 import { guarded } from "./problem.js";
 
 const PAUSE_MS = 1500;
+/** gRPC's status code. */
+const PERMISSION_DENIED = 7;
 /** The number of numeric columns. */
 const NUMBERS = 7;
 const COLUMNS = ["Member", "Role", { name: "Term", number: true }, { name: "Commit", number: true },
@@ -35,6 +37,12 @@ export async function status(member, signal) {
   }
 }
 
+/** `isKnown`: a member has reported its status, which a user may not be allowed to see. */
+export function withoutLeader(isKnown) {
+  if (!isKnown) return "The leader is not known, because no status could be read.";
+  return [h("strong", { class: "bad" }, "There is no leader."), " Writes and linearizable reads wait for one."];
+}
+
 function overview(list, statuses, header) {
   const newest = statuses.reduce((most, each) => (BigInt(each.raftTerm ?? 0) > BigInt(most.raftTerm ?? 0) ? each : most), {});
   const commit = statuses.reduce((most, each) => {
@@ -42,9 +50,8 @@ function overview(list, statuses, header) {
     return own > most ? own : most;
   }, 0n);
   const leader = list.find((member) => member.ID === newest.leader);
-  const summary = leader
-    ? ["Leader is ", h("strong", {}, leader.name || hex(leader.ID)), ` in term ${newest.raftTerm}.`]
-    : [h("strong", { class: "bad" }, "There is no leader."), " Writes and linearizable reads wait for one."];
+  const summary = leader ? ["Leader is ", h("strong", {}, leader.name || hex(leader.ID)), ` in term ${newest.raftTerm}.`]
+    : withoutLeader(statuses.some((each) => !each.error));
   const rows = list.map((member, at) => statusRow(member, statuses[at], newest, commit, header));
   return [h("p", { id: "leader", role: "status" }, summary),
     table(`Cluster ${hex(header.cluster_id)}, as member ${hex(header.member_id)} sees it`, COLUMNS, rows)];
@@ -57,7 +64,7 @@ function statusRow(member, reported, newest, commit, header) {
   const attributes = { "data-member": member.name ?? "" };
   if (reported.error) {
     const why = h("span", { class: "bad" }, reported.error.message);
-    return row([name, h("span", { class: "bad" }, "unreachable"), { span: NUMBERS, child: why }, "", clients, ""], attributes);
+    return row([name, h("span", { class: "bad" }, reported.error.code === PERMISSION_DENIED ? "unknown" : "unreachable"), { span: NUMBERS, child: why }, "", clients, ""], attributes);
   }
   const behind = commit - BigInt(reported.raftAppliedIndex ?? 0);
   const role = member.isLearner ? "learner" : member.ID === newest.leader ? h("strong", {}, "leader") : "follower";

@@ -1,23 +1,20 @@
 // Metrics: reads this member's /metrics, and computes changes between two readings.
 
-import { ApiError, COMMAND_HEADERS } from "./api.js";
+import { ApiError, silence } from "./api.js";
+import { send } from "./contact.js";
 import { Unavailable, report } from "./diagnostics.js";
 
 const LINE = /^(\w+)(?:\{(.*)\})? (\S+)$/;
 
 /** {name: [{labels, value}]}; labels as in the text. Rejects with ApiError. */
 export async function readMetrics(signal) {
-  let response;
   try {
-    response = await fetch("/metrics", {
-      headers: COMMAND_HEADERS, signal, cache: "no-store", credentials: "same-origin", redirect: "error",
-    });
+    const response = await send("/metrics", { signal });
+    if (!response.ok) throw new ApiError(0, `HTTP ${response.status} for /metrics`);
+    return parsed(await response.text());
   } catch (error) {
-    if (error.name === "AbortError") throw error;
-    throw new ApiError(0, "this member is not responding");
+    throw error instanceof TypeError ? silence() : error;
   }
-  if (!response.ok) throw new ApiError(0, `HTTP ${response.status} for /metrics`);
-  return parsed(await response.text());
 }
 
 /** The readings that the member has kept, as {age_ms, metrics}, oldest first; none if it does not offer them. */

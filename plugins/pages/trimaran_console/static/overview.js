@@ -4,7 +4,7 @@ import { call } from "./api.js";
 import { chart } from "./charts.js";
 import { count, counted, h, hex, size } from "./dom.js";
 import { health } from "./health.js";
-import { status } from "./members.js";
+import { status, withoutLeader } from "./members.js";
 import { earlierMetrics, quantile, readMetrics, total } from "./metrics.js";
 import { pause, poll } from "./polling.js";
 import { guarded } from "./problem.js";
@@ -56,12 +56,11 @@ async function read(signal) {
     [member.name || hex(member.ID), statuses[at].error ? null : commit - Number(statuses[at].raftAppliedIndex ?? 0)]));
   const own = statuses[members.findIndex((member) => member.ID === header.member_id)] ?? {};
   const leader = members.find((member) => member.ID === own.leader);
-  return { at, time, metrics, lags, leader: leader && (leader.name || hex(leader.ID)) };
+  return { at, time, metrics, lags, hasStatus: !own.error, leader: leader && (leader.name || hex(leader.ID)) };
 }
 
-function leaderLine({ leader, metrics }) {
-  const summary = leader ? ["Leader is ", h("strong", {}, leader), "."]
-    : [h("strong", { class: "bad" }, "There is no leader."), " Writes and linearizable reads wait for one."];
+function leaderLine({ leader, hasStatus, metrics }) {
+  const summary = leader ? ["Leader is ", h("strong", {}, leader), "."] : withoutLeader(hasStatus);
   const keys = counted(total(metrics, "etcd_debugging_mvcc_keys_total"), "key");
   const revision = count(total(metrics, "etcd_debugging_mvcc_current_revision"));
   return h("p", { id: "leader", role: "status" }, summary, ` ${keys} at revision ${revision}.`);

@@ -1,6 +1,7 @@
 // Views that pages plugins add. Their scripts run in this page, because only it has the user's token.
 
 import { call, stream } from "./api.js";
+import { send } from "./contact.js";
 import { h } from "./dom.js";
 import { problem, refusal } from "./problem.js";
 
@@ -9,7 +10,7 @@ const MENU = "/pages/menu.json";
 
 /** Resolves to a list of {name, title, view}. A name is the script's path, so it differs from every built-in one. */
 export async function pluginViews() {
-  const response = await fetch(MENU, { credentials: "same-origin", redirect: "error" });
+  const response = await send(MENU, {});
   if (response.status === 404) return []; // a frontend without menus
   if (!response.ok) throw new Error(`HTTP ${response.status}`);
   return (await response.json()).map(({ title, script }) =>

@@ -1,12 +1,12 @@
 // Problems: how views show errors.
 
-import { h } from "./dom.js";
+import { h, withCode } from "./dom.js";
 
 /** The server's error text and the next step. A bug in the console itself is shown as one. */
 export function problem(error, doing) {
   const advice = error.advice ?? "This is a bug in the console: please report it.";
   return h("div", { class: "problem", role: "alert" },
-    doing ? `${doing}: ` : null, h("strong", {}, error.message), advice ? h("div", {}, advice) : null);
+    doing ? `${doing}: ` : null, h("strong", {}, withCode(error.message)), advice ? h("div", {}, withCode(advice)) : null);
 }
 
 /** Run an action of a view. Errors are shown in `place`; an abort is ignored. */
@@ -17,6 +17,16 @@ export async function guarded(place, doing, act) {
     if (error.name !== "AbortError") place.replaceChildren(problem(error, doing));
     return undefined;
   }
+}
+
+/** Show in `place` every error that no action has handled. */
+export function showUnhandled(place) {
+  function show(error) {
+    if (error?.name === "AbortError") return;
+    place.replaceChildren(problem(error instanceof Error ? error : new Error(String(error)), "The last action failed"));
+  }
+  window.addEventListener("error", (event) => show(event.error ?? event.message));
+  window.addEventListener("unhandledrejection", (event) => show(event.reason));
 }
 
 /** An error of the console's own, with its next step. */

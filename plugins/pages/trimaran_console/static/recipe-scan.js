@@ -3,7 +3,7 @@
 // Keys and names are strings with one character for each byte. The command line's recipe_scan.py has the same rules.
 
 import { call } from "./api.js";
-import { fromBase64 } from "./bytes.js";
+import { asText, fromBase64 } from "./bytes.js";
 import { scan } from "./search.js";
 
 const SCANNED_MAX = 50_000;
@@ -22,6 +22,7 @@ export class RecipeScan {
   periodic = [];
   deadLetters = [];
   #claims = [];
+  #permits = [];
   #queues = new Map();
 
   constructor(signal) {
@@ -45,9 +46,22 @@ export class RecipeScan {
 
   /** Each lock's holder, and then its waiters in order. Omits a lock whose holder may not have been read. */
   get claims() {
-    return this.#claims.filter(({ name }) => !this.isCut(name))
+    return this.#inLine(this.#claims);
+  }
+
+  /** The same for semaphores and read-write locks. */
+  get permits() {
+    return this.#inLine(this.#permits);
+  }
+
+  #inLine(claims) {
+    let place = 0;
+    return claims.filter(({ name }) => !this.isCut(name))
       .sort((one, other) => compare(one.name, other.name) || compare(one.token, other.token))
-      .map((claim, at, all) => ({ ...claim, isFirst: all[at - 1]?.name !== claim.name }));
+      .map((claim, at, all) => {
+        place = all[at - 1]?.name === claim.name ? place + 1 : 1;
+        return { ...claim, place };
+      });
   }
 
   get queues() {
@@ -59,9 +73,20 @@ export class RecipeScan {
   }
 
   /** Any older key under the name blocks a lock, even that of another lock. */
-  async holderToken(name) {
+  async holder(name) {
     const oldest = { range_end: btoa(`${name}0`), sort_target: "CREATE", sort_order: "ASCEND", keys_only: true };
-    return Number((await this.#first(`${name}/`, oldest)).create_revision);
+    const { key = "", create_revision } = await this.#first(`${name}/`, oldest);
+    return { key: atob(key), token: Number(create_revision) };
+  }
+
+  /** A dead letter's {attempts, error}. One that 0.8 has written, or that is parked, has neither. */
+  async failure({ name, id }) {
+    try {
+      return JSON.parse(asText(await this.value(`${name}/.errors/${id}`))) ?? {};
+    } catch (error) {
+      if (error instanceof SyntaxError) return {};
+      throw error;
+    }
   }
 
   async #first(key, options = {}) {
@@ -74,7 +99,8 @@ export class RecipeScan {
     const [job, value] = [JOB.exec(key), VALUE.exec(key)];
     if (key.endsWith(PERIODIC)) this.periodic.push({ key, name: key.slice(0, -PERIODIC.length) });
     else if (job) await this.#addJob(job, kv);
-    else if (value && !lease) this.#queue(value[1], value[2] ? "priority" : "plain").depth++; // a semaphore's keys have leases
+    else if (value && !lease) this.#queue(value[1], value[2] ? "priority" : "plain").depth++;
+    else if (value && !value[2]) this.#permits.push({ key, name: value[1], lease, token: Number(kv.create_revision) });
     else if (lease && key.endsWith(`/${lease.toString(16)}`)) {
       const name = key.slice(0, key.lastIndexOf("/"));
       if (!name.endsWith(PERIODIC)) this.#claims.push({ key, name, lease, token: Number(kv.create_revision) });

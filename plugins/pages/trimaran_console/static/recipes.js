@@ -1,26 +1,30 @@
 // Locks and jobs: locks and elections, periodic jobs, queues and dead letters. It scans only on request, and never polls.
 
 import { asText, shown, typed, untyped } from "./bytes.js";
-import { count, counted, h, hex, row, table } from "./dom.js";
+import { clockTime, count, counted, h, leaseId, row, table } from "./dom.js";
 import { guarded } from "./problem.js";
 import { RecipeScan } from "./recipe-scan.js";
+import { fragment } from "./route.js";
 import { formatTime } from "./times.js";
 
 /** The next time of a schedule that has ended. */
 const NEVER_S = Date.UTC(9999, 0) / 1000;
 /** A row costs up to two calls. */
 const ROWS_MAX = 100;
+const ERROR_BYTES_MAX = 2000;
 const YEAR_10000_S = 253_402_300_800;
 const COLOURS = { holder: "good", succeeded: "good", interrupted: "warn", failed: "bad", damaged: "bad" };
 
 const line = (bytes) => shown(bytes, { line: true, bytes_max: 120 });
-const named = (name) => line(Uint8Array.from(name, (char) => char.charCodeAt(0)));
+const bytesOf = (name) => Uint8Array.from(name, (char) => char.charCodeAt(0));
+const named = (name) => line(bytesOf(name));
+const keyLink = (key, content) => h("a", { href: fragment("keys", { key: bytesOf(key) }) }, content);
 const text = (string) => (string ? line(new TextEncoder().encode(string)) : "");
 const time = (second) => (second === null || second >= NEVER_S ? "" : h("time", {}, formatTime(Math.floor(second))));
 const status = (word) => h("span", { class: COLOURS[word] }, word);
 const numbers = (...names) => names.map((name) => ({ name, number: true }));
 
-export function recipes(place, { signal, show, given: { prefix = new Uint8Array() } }) {
+export function recipes(place, { signal, show, home, given: { prefix = home } }) {
   const field = h("input", { name: "prefix", value: untyped(prefix), spellcheck: "false", autocomplete: "off" });
   const results = h("div", { class: "recipes" }, h("p", { class: "quiet" }, "Reading the keys…"));
   function onsubmit(event) {
@@ -38,21 +42,37 @@ export function recipes(place, { signal, show, given: { prefix = new Uint8Array(
 
 function summary({ scanned, revision, stoppedAt }) {
   return h("p", { class: stoppedAt ? "warn" : "quiet", role: "status" },
-    `Scanned ${counted(scanned, "key")} at revision ${revision}, at ${new Date().toLocaleTimeString("en-GB")}.`,
+    `Scanned ${counted(scanned, "key")} at revision ${revision}, at ${clockTime()}.`,
     stoppedAt && [" The keys after ", named(stoppedAt), " were not read: enter a longer prefix, or use trimaran list."]);
 }
 
 function tables(found) {
   return Promise.all([
     section("Locks and elections", ["Name", "Role", "Label", "Lease", ...numbers("Token")], found.claims,
-      async ({ key, name, isFirst, lease, token }) => [status(isFirst && token === await found.holderToken(name) ? "holder" : "waiter"),
-        line(await found.value(key)), hex(lease).padStart(16, "0"), { number: token }]),
+      async ({ key, name, place, lease, token }) => [status(place === 1 && token === (await found.holder(name)).token ? "holder" : "waiter"),
+        line(await found.value(key)), leaseId(lease), { number: token }]),
+    blockers(found),
+    section("Semaphores and read-write locks, whose oldest entries hold them", ["Name", ...numbers("Place"), "Lease", ...numbers("Token")],
+      found.permits, ({ place, lease, token }) => [{ number: place }, leaseId(lease), { number: token }]),
     section("Periodic jobs", ["Name", "State", "Started", "Ended", "Next", "Label", "Error"], found.periodic,
-      async ({ key }) => runCells(await found.value(key), await found.holderToken(key))),
+      async ({ key }) => runCells(await found.value(key), (await found.holder(key)).token)),
     section("Queues", ["Name", "Kind", ...numbers("Depth", "Taken", "Dead")], found.queues, ({ name, kind, depth, taken, dead }) =>
       [kind, ...[Math.max(0, depth), taken, dead].map((each) => ({ number: `${found.isCut(name) ? "≥ " : ""}${count(each)}` }))]),
-    section("Dead letters", ["Queue", "ID", "Value"], found.deadLetters, async ({ key, id }) => [id, line(await found.value(key))]),
+    section("Dead letters", ["Queue", "ID", "Value", ...numbers("Attempts"), "Last error"], found.deadLetters, async (letter) => {
+      const { attempts = "", error } = await found.failure(letter);
+      return [letter.id, keyLink(letter.key, line(await found.value(letter.key))), { number: String(attempts) },
+        error ? shown(new TextEncoder().encode(error), { line: true, bytes_max: ERROR_BYTES_MAX }) : ""];
+    }),
   ]);
+}
+
+/** Explains each line in which even the first entry waits, because there is an older key under its name. */
+async function blockers(found) {
+  const firsts = [...found.claims.slice(0, ROWS_MAX), ...found.permits.slice(0, ROWS_MAX)].filter(({ place }) => place === 1);
+  return h("div", {}, await Promise.all(firsts.map(async ({ name, token }) => {
+    const holder = await found.holder(name);
+    return holder.token < token ? h("p", { class: "warn" }, named(name), " waits for the older key ", keyLink(holder.key, named(holder.key)), ".") : null;
+  })));
 }
 
 async function section(title, columns, items, cells) {

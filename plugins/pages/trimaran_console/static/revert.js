@@ -1,7 +1,7 @@
 // The panel of a revert: its options, its preview, the confirmation and the outcome.
 
 import { fromBase64, shown, toBase64 } from "./bytes.js";
-import { button, count, counted, h, row, table } from "./dom.js";
+import { button, count, counted, h, row, table, withCode } from "./dom.js";
 import { guarded } from "./problem.js";
 import { apply, CHANGED, plan } from "./revert-plan.js";
 
@@ -35,7 +35,7 @@ export function revertPanel(place, keys, revision, { signal, write }, changed) {
       const writes = planned.steps.filter(({ action }) => action !== "skip").length;
       const confirmation = write
         ? button(`Apply ${counted(writes, "change")}`, () => run(planned, options, writes), { class: "danger" })
-        : h("span", { class: "quiet" }, "This console is read-only: use `trimaran revert` to apply these changes.");
+        : h("span", { class: "quiet" }, withCode("This console is read-only: use `trimaran revert` to apply these changes."));
       body.replaceChildren(...summary(planned.steps, writes, options),
         h("div", { class: "bar" }, writes ? confirmation : "", seenRevision ? button("New preview", startAgain) : ""),
         planned.steps.length ? stepTable(planned.steps) : "");

@@ -1,91 +1,136 @@
-// Watch: changes under a prefix as they happen, newest first. Only a limited number is kept.
+// Watch: changes under a prefix as they happen, newest first. Every change that is not shown is accounted for.
 
-import { ApiError, stream } from "./api.js";
-import { fromBase64, prefixEnd, shown, toBase64, typed } from "./bytes.js";
-import { h, hex, link, row, table } from "./dom.js";
+import { failed, stream } from "./api.js";
+import { equal, fromBase64, shown, toBase64, typed, untyped } from "./bytes.js";
+import { clockTime, count, counted, h, leaseId, link, row, table } from "./dom.js";
+import { bounds } from "./listing.js";
 import { pause } from "./polling.js";
 import { problem } from "./problem.js";
+import { remember } from "./route.js";
 
 const ROWS_MAX = 300;
 const AGAIN_MS = 1000;
+const COLUMNS = ["At", { name: "Revision", number: true }, "What", "Key", "Value", "Lease"];
 
-export function watch(place, { signal, show }) {
-  const prefix = h("input", { name: "prefix", spellcheck: "false", autocomplete: "off", "aria-describedby": "watch-hint" });
+/** The last watch. It outlives its view, so that it continues after Back or a new login. */
+let last = null;
+
+class Watch {
+  /** The first revision that has not been delivered; 0n before the start. */
+  next = 0n;
+  hidden = 0;
+  /** Not in the table, from which they would scroll away. */
+  gaps = h("div", {});
+  box = table("Changes, newest first", COLUMNS, []);
+
+  constructor(prefix, user, show) {
+    Object.assign(this, { prefix, user, show });
+  }
+
+  /** Until `signal`, continuing after every outage. Rejects if the member refuses the watch. */
+  async follow(notice, signal) {
+    while (!signal.aborted) {
+      try {
+        await this.#receive(notice, signal);
+      } catch (error) {
+        if (signal.aborted) return;
+        if (!error.isOutage) throw error;
+        notice.replaceChildren(`The watch was interrupted (${error.message}); it continues where it stopped.`);
+      }
+      await pause(AGAIN_MS, signal);
+    }
+  }
+
+  /** Returns if the watch must be created again. */
+  async #receive(notice, signal) {
+    const [key, range_end] = bounds(this.prefix).map(toBase64);
+    const create_request = { key, range_end, start_revision: String(this.next), progress_notify: true };
+    for await (const message of stream("watch", [{ create_request }], signal)) {
+      const afterNewest = BigInt(message.header?.revision ?? 0) + 1n;
+      if (message.compact_revision) {
+        const oldest = BigInt(message.compact_revision);
+        this.#skipTo(oldest, `Any changes from revision ${this.next} to ${oldest - 1n} were compacted before they could be delivered.`);
+        return;
+      }
+      if (message.canceled) throw failed({ message: message.cancel_reason || "the member cancelled the watch" });
+      if (message.created && afterNewest < this.next) {
+        this.#skipTo(afterNewest, `The store has gone back from revision ${this.next - 1n} to ${afterNewest - 1n}, so the newest rows were undone.`);
+        return;
+      }
+      if (message.created) {
+        this.next ||= afterNewest;
+        notice.replaceChildren(`Watching, from revision ${this.next} on.`);
+      } else if (message.events) {
+        for (const event of message.events) this.#add(event);
+      } else {
+        this.next = afterNewest;
+      }
+    }
+    notice.replaceChildren("The watch was interrupted; it continues where it stopped.");
+  }
+
+  #skipTo(revision, why) {
+    this.gaps.append(h("p", { class: "problem", role: "alert" }, why));
+    this.next = revision;
+  }
+
+  #add({ type, kv }) {
+    const key = fromBase64(kv.key);
+    const deleted = type === "DELETE";
+    const rows = this.box.querySelector("tbody");
+    rows.prepend(row([clockTime(), { number: kv.mod_revision },
+      h("span", { class: deleted ? "bad" : "good" }, deleted ? "delete" : kv.version === "1" ? "create" : "put"),
+      link(shown(key, { line: true, bytes_max: 300 }), () => this.show("keys", { key })),
+      deleted ? "" : shown(fromBase64(kv.value), { line: true, bytes_max: 300 }), kv.lease ? leaseId(kv.lease) : ""]));
+    this.next = BigInt(kv.mod_revision) + 1n;
+    if (rows.children.length > ROWS_MAX) {
+      rows.lastChild.remove();
+      this.hidden++;
+      this.box.querySelector("caption").textContent = `The newest ${count(ROWS_MAX)} changes, without ${counted(this.hidden, "older one")}`;
+    }
+  }
+}
+
+export function watch(place, { signal, show, user, home, given }) {
+  const prefix = h("input", {
+    name: "prefix", value: untyped(given.prefix ?? home), spellcheck: "false", autocomplete: "off", "aria-describedby": "watch-hint",
+  });
   const submit = h("button", { type: "submit" }, "Watch");
   const notice = h("p", { class: "quiet", role: "status" }, "Not watching.");
-  const box = table("Changes, newest first", ["At", { name: "Revision", number: true }, "What", "Key", "Value", "Lease"], []);
-  const rows = box.querySelector("tbody");
+  const changes = h("div", {}, table("Changes, newest first", COLUMNS, []));
   let running = new AbortController();
+
+  function start(watched) {
+    last = watched;
+    running = new AbortController();
+    submit.textContent = "Stop";
+    prefix.readOnly = true;
+    changes.replaceChildren(watched.gaps, watched.box);
+    remember("watch", { prefix: watched.prefix }, { replace: true });
+    watched.follow(notice, running.signal).catch((error) => {
+      if (!error.needsLogin) stop(problem(error, "Watch"));
+    });
+  }
 
   function stop(words) {
     running.abort();
+    last = null;
     submit.textContent = "Watch";
+    prefix.readOnly = false;
     notice.replaceChildren(words);
+    remember("watch", {}, { replace: true });
   }
 
   function toggle(event) {
     event.preventDefault();
-    if (submit.textContent === "Stop") {
-      stop("Stopped.");
-      return;
-    }
-    running = new AbortController();
-    submit.textContent = "Stop";
-    rows.replaceChildren();
-    follow(typed(prefix.value), running.signal);
-  }
-
-  /** After a broken connection, continue after the last seen revision. Stop if the server refuses the watch. */
-  async function follow(bytes, until) {
-    let next = 0n;
-    while (!until.aborted) {
-      try {
-        for await (const message of stream("watch", [request(bytes, next)], until)) {
-          if (message.canceled) {
-            stop(problem(new ApiError(0, message.cancel_reason || "the member cancelled the watch"), "Watch"));
-            return;
-          }
-          if (message.created) {
-            next = next || BigInt(message.header.revision) + 1n;
-            notice.replaceChildren(`Watching, from revision ${next} on.`);
-          }
-          for (const event of message.events ?? []) {
-            add(event);
-            next = BigInt(event.kv.mod_revision) + 1n;
-          }
-        }
-      } catch (error) {
-        if (until.aborted) return;
-        if (error.code !== 0) {
-          stop(problem(error, "Watch"));
-          return;
-        }
-      }
-      notice.replaceChildren("The connection was lost; reconnecting.");
-      await pause(AGAIN_MS, until);
-    }
-  }
-
-  function add({ type, kv }) {
-    const key = fromBase64(kv.key);
-    const deleted = type === "DELETE";
-    rows.prepend(row([new Date().toLocaleTimeString("en-GB"), { number: kv.mod_revision },
-      h("span", { class: deleted ? "bad" : "good" }, deleted ? "delete" : kv.version === "1" ? "create" : "put"),
-      link(shown(key, { line: true, bytes_max: 300 }), () => show("keys", { key })),
-      deleted ? "" : shown(fromBase64(kv.value), { line: true, bytes_max: 300 }), kv.lease ? hex(kv.lease) : ""]));
-    while (rows.children.length > ROWS_MAX) rows.lastChild.remove();
+    if (prefix.readOnly) stop("Stopped.");
+    else start(new Watch(typed(prefix.value), user, show));
   }
 
   signal.addEventListener("abort", () => running.abort());
   place.append(
     h("form", { onsubmit: toggle }, h("label", { class: "wide" }, "Prefix", prefix), submit,
       h("span", { id: "watch-hint", class: "quiet" }, "Empty for all keys; \\xHH for bytes that are not text.")),
-    notice, box);
-}
-
-function request(prefix, next) {
-  const all = prefix.length === 0;
-  const key = all ? Uint8Array.of(0) : prefix;
-  return { create_request: { key: toBase64(key), range_end: toBase64(all ? Uint8Array.of(0) : prefixEnd(prefix)),
-    start_revision: String(next) } };
+    notice, changes);
+  if (given.prefix) start(last?.user === user && equal(last.prefix, given.prefix) ? last : new Watch(given.prefix, user, show));
 }

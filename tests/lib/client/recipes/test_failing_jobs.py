@@ -55,6 +55,22 @@ def clock(monkeypatch):
     return clock
 
 
+async def test_dead_letter_keeps_its_last_error_and_its_number_of_attempts(end):
+    async with clients(end, 1) as [client]:
+        queue = WorkQueue(client, end.key("q"), ttl_s=600, retry_delay_s=0, attempts_max=2)
+        job_id = await queue.enqueue(b"bad")
+        for error in (KeyError("first"), ValueError("\udc80" + "long " * 1000)):
+            with pytest.raises(type(error)):
+                async with queue.take():
+                    raise error
+        await client.put(end.key("q") + b"/.dead/of-0.8", b"old")
+        new, old = await queue.dead_letters()
+        assert (new.id, new.attempts, new.error) == (job_id, 2, f"ValueError: {error}"[:500])
+        assert (old.value, old.attempts, old.error) == (b"old", None, None)
+        assert (await queue.discard(new.id), await queue.discard(old.id)) == (True, True)
+        assert await keys(client, end.key("q")) == []
+
+
 @pytest.mark.parametrize("way", WAYS)
 async def test_failing_job_starves_no_other_and_ends_as_a_dead_letter(end, way):
     async with clients(end, 1) as [client]:

@@ -114,6 +114,8 @@ def test_another_user_sees_only_itself_and_its_keys(guarded: Server, open_page: 
     page.until_text("your own are shown")
     assert "alice" not in page.text()
     page.click("Keys", "nav button")
+    page.until_text("/config/billing/ …")
+    page.click("Up")
     page.until_text("permission denied")
     page.until_text("Log in as a user whose roles allow it")
     page.fill("input[name=prefix]", "/config/")
@@ -215,6 +217,7 @@ def test_a_writable_console_puts_deletes_and_revokes(tmp_path: Path, open_page: 
         page.until("!!document.querySelector('textarea')")
         page.run("document.querySelector('details').open = true")
         page.fill("textarea", r"after\n\xff")
+        page.run("document.querySelector('input[name=escapes]').click()")
         page.click("Put")
         page.until_text("2 changes", ".panel")
         assert gateway.get(b"k") == b"after\n\xff"
@@ -233,7 +236,7 @@ def test_a_writable_console_puts_deletes_and_revokes(tmp_path: Path, open_page: 
         page.click("Leases", "nav button")
         page.click("Revoke")
         page.until_text("0 leases")
-        assert page.dialogs == ["Delete this key?", f"Revoke lease {lease:x}, and delete its 0 keys?"]
+        assert page.dialogs == ["Delete this key?", f"Revoke lease {lease:016x}, and delete its 0 keys?"]
 
 
 def test_a_user_can_write_only_what_its_roles_allow(tmp_path: Path, open_page: Opener) -> None:

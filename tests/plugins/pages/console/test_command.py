@@ -68,3 +68,12 @@ def test_page_shows_keys_history_and_members(store, tmp_path, browser):
         page.until_text("leader")
         assert page.run("import('/console/metrics.js').then((m) => m.readMetrics()).then(Object.keys)")
         page.ask("Page.close")
+
+
+def test_address_without_its_token_says_so(store, tmp_path, browser):
+    with console(tmp_path) as url:
+        page = browser.open(url.partition("?")[0])
+        page.until_text("The token in this page's address is missing")
+        assert "Auth is on" not in page.text()
+        assert "`" not in page.text()
+        page.ask("Page.close")

@@ -20,7 +20,7 @@ def test_findings_are_those_of_doctor(member, gateway, open_page):
     printed = CliRunner().invoke(main, ["doctor", "--endpoints", member.url]).output
     page = open_page(member.url)
     page.until_text("NOSPACE", "#health")
-    assert page.text(".finding").split() == printed.partition("\n\n")[0].split()
+    assert page.text(".finding").split() == printed.partition("\n\n")[0].replace("`", "").split()
     assert "Continuous backup is off" in page.text("#health")
 
 
@@ -41,7 +41,7 @@ def test_only_admins_see_findings_and_backup(tmp_path, open_page):
             ("carol", READER_PASSWORD, "needs admin permission"),
             ("root", ROOT_PASSWORD, "The backup was updated"),
         ):
-            page = open_page(server.url)
+            page = open_page(server.url, "overview")
             page.fill("input[name=user]", user)
             page.fill("input[name=password]", password)
             page.press("Enter")

@@ -106,6 +106,7 @@ def test_a_new_key_is_created_but_an_existing_one_is_not_overwritten(member, gat
         page.click("New key")
         page.fill("input[name=new-key]", f"/made/{MARKUP}")
         page.fill("textarea[name=new-value]", value)
+        page.run("document.querySelector('input[name=escapes]').click()")
         page.click("Create")
 
     create(MARKUP + r"\x00")

@@ -83,7 +83,7 @@ def test_a_stopped_member_is_reported_and_the_page_recovers_automatically(cluste
     page.until_text("Leader is", "#leader")
     cluster.kill(name)
     page.until_text("this member is not responding")
-    page.until_text("keeps retrying")
+    page.until_text("keeps retrying", "#notice")
     cluster.heal()
     page.until_text("Leader is", "#leader")
 

@@ -45,8 +45,9 @@ def test_the_console_agrees_with_the_command_line(member, open_page):
     page = open_page(member.url, "recipes?prefix=app/")
     shown = tables(page)
     assert_agree(shown, member, "app/")
-    assert [(job_id, value[:100]) for _, job_id, value in shown["Dead letters"]] == [
-        (row["id"], row["value"][:100]) for row in listed(member, "dead-letter", "list", "app/mail")
+    assert [(job_id, value[:100], *rest) for _, job_id, value, *rest in shown["Dead letters"]] == [
+        (row["id"], row["value"][:100], str(row["attempts"] or ""), row["error"] or "")
+        for row in listed(member, "dead-letter", "list", "app/mail")
     ]
     assert_agree(scan(page, "damaged/"), member, "damaged/")
 
@@ -74,8 +75,7 @@ def test_a_user_who_may_read_only_a_prefix_can_list_it(tmp_path, open_page):
         page.fill("input[name=user]", "carol")
         page.fill("input[name=password]", READER_PASSWORD)
         page.press("Enter")
-        page.until_text("permission denied")
-        shown = scan(page, "/config/")
+        shown = tables(page)
         assert len(shown) == 4
         assert_agree(shown, server, "/config/", "--user", f"carol:{READER_PASSWORD}")
 

@@ -57,6 +57,7 @@ VARIANTS = [
     {"has_leader": False},
     {"has_leader": False, "order": "postgresql"},
     {"order": "postgresql", "is_repairing": True, "used_bytes": 1},
+    {"failing_tasks": ["feed"]},
     *({"backup": each} for each in (Backup(has_failed=True), Backup(999), Backup(lag_s=999))),
 ]
 
