@@ -22,7 +22,7 @@ from trimaran_client.queues.job_keys import Failure, QueueKeys, RetryPolicy
 from trimaran_client.requests import Compare, Delete, Get, Key, Op, Put, Txn
 from trimaran_client.system import SYSTEM
 from trimaran_client.timeouts import one_call
-from trimaran_client.values import KeyValue, RangePage
+from trimaran_client.values import KeyValue, RangePage, TxnResult
 
 #: The value of a claim after the acknowledgement. A consumer that has missed the response finds out from this.
 _DONE: Final = b"done"
@@ -182,9 +182,8 @@ class Job(Claim):
         is_dead = self.attempt > self._policy.attempts_max
         place = self._keys.dead + self._id if is_dead else self._keys.retry(self._id, SYSTEM.unix_time(), 0)
         is_unchanged = Key(self.key).mod_revision == self.create_revision  # a write to the claim rejects a late move
-        failure = Failure(self.attempt - 1, "its consumer stopped or lost its lease, or the error could not be stored")
         try:
-            result = await self.session.client.do(self._move(place, is_unchanged, failure))
+            result = await self._move_abandoned(place, is_unchanged, is_dead=is_dead)
         except ApiError as error:
             if is_outage(self._backend, error):
                 raise
@@ -196,6 +195,20 @@ class Job(Claim):
             self._log_death(self.attempt - 1)
         self._place, self._placed_revision = place, result.revision
         return result.succeeded and not is_dead
+
+    async def _move_abandoned(self, place: bytes, is_claimed: Compare, *, is_dead: bool) -> TxnResult:
+        """A quota, a permission or the limit on a request's size may allow the move only without the reason."""
+        client = self.session.client
+        if is_dead:
+            failure = Failure(
+                self.attempt - 1, "its consumer stopped or lost its lease, or the error could not be stored"
+            )
+            try:
+                return await client.do(self._move(place, is_claimed, failure))
+            except ApiError as error:
+                if is_outage(self._backend, error):
+                    raise
+        return await client.do(self._move(place, is_claimed))
 
     async def _locate(self, place: bytes, error: ApiError) -> bool:
         """Find the job after a failed move to `place`, which may have been applied. Returns whether to deliver it."""
@@ -246,13 +259,15 @@ class Job(Claim):
             if is_dead and result and result.results[0]:
                 self._log_death(self.attempt)
 
-    def _move(self, place: bytes, is_claimed: Compare, failure: Failure) -> Txn:
+    def _move(self, place: bytes, is_claimed: Compare, failure: Failure | None = None) -> Txn:
         """Build the transaction that moves the job. It has no effect once the job is acknowledged or deleted."""
         ops: list[Op] = [Put(place, self.value, self._own_lease)]
         if place != self._place:
             ops.append(Delete(self._place))
         if place.startswith(self._keys.dead):
-            ops += Delete(self._attempts), Put(self._keys.errors + self._id, failure.encode(), self._own_lease)
+            ops.append(Delete(self._attempts))
+            if failure is not None:
+                ops.append(Put(self._keys.errors + self._id, failure.encode(), self._own_lease))
         return Txn((is_claimed, Key(self._place).mod_revision == self._placed_revision), tuple(ops))
 
     def _log_death(self, attempts: int) -> None:

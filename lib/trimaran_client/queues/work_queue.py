@@ -13,6 +13,7 @@ from functools import partial
 from typing import Final, TypedDict
 from weakref import WeakKeyDictionary
 
+from trimaran.api.errors import PermissionDenied
 from trimaran_client.background.calling import JobFunction
 from trimaran_client.durations import seconds, whole_seconds
 from trimaran_client.in_progress import Doer
@@ -221,10 +222,18 @@ class WorkQueue(Named):
         ]
 
     async def _failures(self, names: list[bytes]) -> dict[bytes, Failure]:
-        """Those of the dead letters with these sorted IDs."""
+        """Those of the dead letters with these sorted IDs. A user may be allowed only the letters themselves."""
         prefix = self._keys.errors
-        page = await self._client.request(Get(prefix + names[0], prefix + names[-1] + b"\0")) if names else ()
+        try:
+            page = await self._client.request(Get(prefix + names[0], prefix + names[-1] + b"\0")) if names else ()
+        except PermissionDenied:
+            return {}
         return {kv.key.removeprefix(prefix): Failure.decode(kv.value) for kv in page}
+
+    async def _deleting(self, name: bytes) -> list[Delete]:
+        """The operations that delete a dead letter that was moved."""
+        failures = [Delete(self._keys.errors + each) for each in await self._failures([name])]
+        return [Delete(self._keys.dead + name), *failures]
 
     async def requeue(self, job_id: str) -> bool:
         """Move a dead letter to the back of the queue, to start again at attempt 1. Returns False if there is no such letter.
@@ -239,7 +248,7 @@ class WorkQueue(Named):
             if kv is None:
                 return await self._unpark(name, discards=False)
             retry = Put(self._keys.retry(name, SYSTEM.unix_time(), 0), kv.value, kv.lease)
-            move = Delete(kv.key), Delete(self._keys.errors + name), retry
+            move = *await self._deleting(name), retry
             return bool(await self._client.txn(compare=[Key(kv.key).mod_revision == kv.mod_revision], success=move))
 
     async def discard(self, job_id: str) -> bool:
@@ -250,9 +259,7 @@ class WorkQueue(Named):
         """
         name = job_id.encode()
         with one_call(self._client.backend, "discard"):
-            letter = self._keys.dead + name
-            deletes = Delete(letter), Delete(self._keys.errors + name)
-            if await self._client.txn(compare=[Key(letter).exists], success=deletes):
+            if await self._client.txn(compare=[Key(self._keys.dead + name).exists], success=await self._deleting(name)):
                 return True
             return await self._unpark(name, discards=True)
 

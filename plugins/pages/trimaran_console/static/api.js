@@ -79,7 +79,7 @@ export async function call(path, request = {}, { signal, metadata = {}, bytes_ma
   return body;
 }
 
-/** A call that changes something. It is never aborted, and its error says if the outcome is unknown. */
+/** A call that changes something. Leaving the view does not abort it, and its error says if the outcome is unknown. */
 export async function change(path, request) {
   try {
     return await call(path, request);

@@ -9,7 +9,9 @@ const CONTROLS = /[\u0000-\u0008\u000b-\u001f\u007f]/;
 /** Returns {elements, read}, where `read()` gives the bytes. */
 export function valueEditor(name, label, bytes = new Uint8Array()) {
   const text = asText(bytes);
-  const escapes = h("input", { type: "checkbox", name: "escapes", checked: text === null || CONTROLS.test(text) });
+  // Without the box, the escapes that such a value is shown with would be stored as text.
+  const needsEscapes = text === null || CONTROLS.test(text);
+  const escapes = h("input", { type: "checkbox", name: "escapes", checked: needsEscapes, disabled: needsEscapes });
   const area = h("textarea", { name, spellcheck: "false", "aria-label": label, placeholder: label });
   area.value = escapes.checked ? untyped(bytes) : text;
   return {

@@ -6,7 +6,7 @@ import { diff } from "./diff.js";
 import { button, count, counted, h, leaseId, row, table } from "./dom.js";
 import { valueEditor } from "./editor.js";
 import { History } from "./history.js";
-import { guarded } from "./problem.js";
+import { guarded, showFailure } from "./problem.js";
 import { revertPanel } from "./revert.js";
 import { fragment } from "./route.js";
 import { timesOf } from "./times.js";
@@ -14,7 +14,7 @@ import { timesOf } from "./times.js";
 const ENTRIES = 20;
 const FORMS = { text: "text", hex: "hex", base64: "base64" };
 
-/** Fill `place`. `revision` is the one to show, "0" for the newest; `changed()` is called after a write, `reverted()` after a revert. */
+/** Fill `place`. `revision` is the one to show, "0" for the newest; `changed(key)` is called after a write, `reverted()` after a revert. */
 export function keyPanel(place, key, revision, { signal, write }, changed, reverted) {
   const revert = () => revertPanel(place, { key, isPrefix: false }, revision, { signal, write }, reverted);
   const current = h("div", {}, h("p", { class: "quiet" }, "Reading…"));
@@ -110,8 +110,8 @@ function writing(key, kv, changed) {
   const name = toBase64(key);
 
   /** Write only if the key still is as `seen`, so that no unseen value is overwritten. `value` is null to delete it. */
-  function commit(value, seen) {
-    return guarded(notice, value ? "Put" : "Delete", async () => {
+  async function commit(value, seen) {
+    await guarded(notice, value ? "Put" : "Delete", async () => {
       notice.replaceChildren();
       const { succeeded, responses } = await change("kv/txn", {
         compare: [{ key: name, target: "MOD", result: "EQUAL", mod_revision: seen?.mod_revision ?? "0" }],
@@ -119,9 +119,11 @@ function writing(key, kv, changed) {
           : { request_delete_range: { key: name } }],
         failure: [{ request_range: { key: name } }],
       });
-      if (succeeded) changed();
+      if (succeeded) changed(key);
       else notice.replaceChildren(conflict(value, responses[0].response_range.kvs?.[0]));
     });
+    // The user has left this key meanwhile, and must still learn of a failure.
+    if (!notice.isConnected && notice.hasChildNodes()) showFailure(h("div", {}, h("p", {}, shown(key, { line: true })), notice));
   }
 
   function conflict(value, newer) {

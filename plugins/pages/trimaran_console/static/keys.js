@@ -80,7 +80,7 @@ export function keys(place, context) {
     input.value = untyped(bytes);
     updateUrl();
     restart();
-    closeRevert();
+    if (!panel.querySelector("#revert [role=status]")) closeRevert(); // one that has begun keeps its progress and outcome
   }
 
   /** Every action applies to what the fields show, even if they were not submitted. Returns whether they had changed. */
@@ -232,10 +232,10 @@ export function keys(place, context) {
   }
 
   /** Stay on the same page of the list. */
-  function changed() {
+  function changed(key) {
     pinned = revision;
     load();
-    select(selected);
+    if (equal(key, selected)) select(key);
   }
 
   function select(key) {

@@ -12,7 +12,7 @@ import { loginForm } from "./login.js";
 import { members } from "./members.js";
 import { overview } from "./overview.js";
 import { pluginViews } from "./plugins.js";
-import { problem, showUnhandled } from "./problem.js";
+import { problem, showFailure, showUnhandled } from "./problem.js";
 import { recipes } from "./recipes.js";
 import { currentRoute, remember } from "./route.js";
 import { top } from "./top.js";
@@ -32,7 +32,6 @@ const PERMISSION_DENIED = 7;
 const main = document.querySelector("#main");
 const nav = document.querySelector("#views");
 const notice = document.querySelector("#notice");
-const failure = document.querySelector("#failure");
 const who = document.querySelector("#who");
 const badge = h("span", { class: "badge", hidden: true });
 /** Whether the page offers changes. The member also refuses calls that the page does not offer. */
@@ -60,7 +59,7 @@ function render(name, given) {
   document.title = `${TITLES[name]} · trimaran console`;
   const place = h("section", { "data-view": name }, h("h2", {}, TITLES[name]));
   main.replaceChildren(place);
-  failure.replaceChildren();
+  showFailure();
   VIEWS[name](place, { signal: running.signal, write, show, user, home, given });
 }
 
@@ -91,6 +90,7 @@ function askWho(error) {
   nav.hidden = true;
   who.replaceChildren();
   notice.hidden = true;
+  showFailure();
   main.replaceChildren(loginForm(begin, error));
 }
 
@@ -98,7 +98,7 @@ whenLoggedOut((error) => {
   if (!nav.hidden) askWho(error);
 });
 window.addEventListener("hashchange", followUrl);
-showUnhandled(failure);
+showUnhandled();
 
 async function addPluginViews() {
   const added = await pluginViews().catch((error) => {

@@ -19,11 +19,16 @@ export async function guarded(place, doing, act) {
   }
 }
 
-/** Show in `place` every error that no action has handled. */
-export function showUnhandled(place) {
+/** Show this above the view; without an argument, remove what is there. */
+export function showFailure(content = "") {
+  document.querySelector("#failure").replaceChildren(content);
+}
+
+/** Show every error that no action has handled. */
+export function showUnhandled() {
   function show(error) {
     if (error?.name === "AbortError") return;
-    place.replaceChildren(problem(error instanceof Error ? error : new Error(String(error)), "The last action failed"));
+    showFailure(problem(error instanceof Error ? error : new Error(String(error)), "The last action failed"));
   }
   window.addEventListener("error", (event) => show(event.error ?? event.message));
   window.addEventListener("unhandledrejection", (event) => show(event.reason));

@@ -1,6 +1,6 @@
 // Watch: changes under a prefix as they happen, newest first. Every change that is not shown is accounted for.
 
-import { failed, stream } from "./api.js";
+import { call, failed, stream } from "./api.js";
 import { equal, fromBase64, shown, toBase64, typed, untyped } from "./bytes.js";
 import { clockTime, count, counted, h, leaseId, link, row, table } from "./dom.js";
 import { bounds } from "./listing.js";
@@ -54,7 +54,11 @@ class Watch {
       }
       if (message.canceled) throw failed({ message: message.cancel_reason || "the member cancelled the watch" });
       if (message.created && afterNewest < this.next) {
-        this.#skipTo(afterNewest, `The store has gone back from revision ${this.next - 1n} to ${afterNewest - 1n}, so the newest rows were undone.`);
+        // A linearizable read tells a restored store from a member that lags.
+        const newest = BigInt((await call("kv/range", { key }, { signal })).header.revision);
+        if (newest + 1n < this.next) {
+          this.#skipTo(newest + 1n, `The store has gone back from revision ${this.next - 1n} to ${newest}, so the newest rows were undone.`);
+        }
         return;
       }
       if (message.created) {

@@ -380,8 +380,8 @@ def _tasks(facts: Facts) -> Iterator[Finding]:
         members = [each for each in facts.members if task in each.last.failing_tasks]
         evidence = f"its last run on {_names(members)} failed, and none has lasted for 30 s since"
         step = (
-            "fix what task_failed or task_denied in that member's log reports; if it lacks a permission, check that "
-            "with `trimaran auth can-i write KEY --as USER`, where the user is task: and its name"
+            "fix what task_failed or task_denied in that member's log reports; if it lacks a permission, give its user "
+            "a role in the policy file, or run `trimaran user grant-role USER ROLE`"
         )
         yield Finding(Severity.WARNING, f"the task {task} is failing", evidence, step)
 

@@ -63,7 +63,7 @@ async def test_dead_letter_keeps_its_last_error_and_its_number_of_attempts(end):
             with pytest.raises(type(error)):
                 async with queue.take():
                     raise error
-        await client.put(end.key("q") + b"/.dead/of-0.8", b"old")
+        await client.put(end.key("q") + "/.dead/of-0.8", b"old")
         new, old = await queue.dead_letters()
         assert (new.id, new.attempts, new.error) == (job_id, 2, f"ValueError: {error}"[:500])
         assert (old.value, old.attempts, old.error) == (b"old", None, None)
