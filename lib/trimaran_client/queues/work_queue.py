@@ -25,7 +25,7 @@ from trimaran_client.queues.delivery import Delivery, read_together
 from trimaran_client.queues.idle_line import IdleLine
 from trimaran_client.queues.job import Job
 from trimaran_client.queues.job_keys import Failure, QueueKeys, RetryPolicy
-from trimaran_client.requests import Delete, Get, Key, KeyLike, Put, encode_key, prefix_bounds
+from trimaran_client.requests import Delete, Get, Key, KeyLike, Op, Put, encode_key, prefix_bounds
 from trimaran_client.system import SYSTEM
 from trimaran_client.timeouts import one_call
 from trimaran_client.workers import checked_stop_timeout
@@ -248,7 +248,7 @@ class WorkQueue(Named):
             if kv is None:
                 return await self._unpark(name, discards=False)
             retry = Put(self._keys.retry(name, SYSTEM.unix_time(), 0), kv.value, kv.lease)
-            move = *await self._deleting(name), retry
+            move: list[Op] = [*await self._deleting(name), retry]
             return bool(await self._client.txn(compare=[Key(kv.key).mod_revision == kv.mod_revision], success=move))
 
     async def discard(self, job_id: str) -> bool:
