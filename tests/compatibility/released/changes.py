@@ -9,6 +9,7 @@ _OTHER_SUITES += ("SharedLog", "Tokens", "UserPasswords")
 #: Paths that are gone, with everything below them. CHANGELOG.md must have an upgrade step for each.
 REMOVED = [
     *(f"trimaran.client.NodeSettings.{keyword}" for keyword in _KEYWORDS),
+    "trimaran.hooks.commands.COMMANDS",
     "trimaran.hooks.frontend.Journeys",
     "trimaran.hooks.frontend.SECRET_OPTIONS",
     "trimaran.hooks.loader.Kind",
