@@ -1,14 +1,13 @@
 """Tasks in clusters: leader changes, learners and PostgreSQL, and the change feed of docs/plugins/tasks.md."""
 
 import json
-import re
 from pathlib import Path
 
 import pytest
 import trio
 
 import trimaran
-from tests.build import REPOSITORY
+from tests.lib.settings.sources import documented
 from tests.plugins.order.server import one_postgres
 from tests.plugins.tasks.running import Lender, Log, enable_auth, metric, under_trio, until
 from trimaran.client import Permission
@@ -125,9 +124,8 @@ async def test_one_member_task_does_not_run_while_the_database_is_down():
 def example(tmp_path, monkeypatch):
     """The names that the page's example defines."""
     monkeypatch.chdir(tmp_path)
-    source, _ = re.findall(r"```python\n(.*?)```", (REPOSITORY / "docs/plugins/tasks.md").read_text(), re.DOTALL)
     names = {}
-    exec(source, names)
+    exec(documented("tasks.md"), names)
     return names
 
 
