@@ -80,7 +80,7 @@ async def sharing(
     finally:
         if is_own_frontend and frontend in node.frontends:
             node.frontends.remove(frontend)
-        for path in (run.socket, run.path / COUNTERS_SOCKET):
+        for path in (run.socket, run.path / COUNTERS_SOCKET, run.data_dir / SOCKET_REQUEST):
             with suppress(OSError):  # the next host removes it
                 if lock.is_in_place():
                     path.unlink()
