@@ -13,7 +13,7 @@ from trimaran.hooks.discovery import COMMANDS
 from trimaran.hooks.loader import KINDS
 from trimaran.hooks.option_fields import reference_in
 from trimaran.runtime.base.config import ConfigError
-from trimaran_settings.syntax import suggestion
+from trimaran_settings.syntax import parse_option, suggestion
 
 PluginOptions = Mapping[str, Mapping[str, Any]]
 #: The kinds of plugin that take options.
@@ -60,6 +60,12 @@ def with_option(options: PluginOptions, path: str, value: Any) -> PluginOptions:
     for key in reversed(keys):
         value = {key: value}
     return merged(options, f"{kind}.{name}", value)
+
+
+def with_token_options(options: PluginOptions, plugin: str, inline: Iterable[str]) -> PluginOptions:
+    """Apply the options that follow a plugin's name in `--auth-token`, each as NAME=VALUE."""
+    table = {name.replace("-", "_"): value for name, value in map(parse_option, inline)}
+    return merged(options, f"auth.{plugin}", table)
 
 
 def with_order_options(options: PluginOptions, order: Any, given: Any) -> PluginOptions:

@@ -28,9 +28,8 @@ from trimaran_settings.config_file import CONFIG_DIR
 from trimaran_settings.declared import DeclaredOptions
 from trimaran_settings.model import BACKUP, SETTINGS
 from trimaran_settings.plugin_files import given_plugins
-from trimaran_settings.plugin_options import OPTION_KINDS, PluginOptions, each_option, merged
+from trimaran_settings.plugin_options import OPTION_KINDS, PluginOptions, each_option, with_token_options
 from trimaran_settings.selection import check_options
-from trimaran_settings.syntax import parse_option
 from trimaran_support.locations import expand_home
 from trimaran_support.temporary import temporary_folder
 from trimaran_tools.fill_log import open_new_log
@@ -62,8 +61,7 @@ def compose(
         selected["auth_token"], *inline = selected["auth_token"].split(",")
         if not all("=" in each for each in inline):
             raise ConfigError("--auth-token has an option without a value: write name,option=value,option=value")
-        table = {name.replace("-", "_"): value for name, value in map(parse_option, inline)}
-        options = merged(options, f"auth.{selected['auth_token']}", table)
+        options = with_token_options(options, selected["auth_token"], inline)
     for name, needed in _NEEDED.items():
         if name in selected and needed not in selected[name]:
             selected[name] = (*selected[name], needed)

@@ -24,8 +24,8 @@ from trimaran_settings.declared import DeclaredOptions
 from trimaran_settings.keywords import resolve
 from trimaran_settings.model import PLUGIN_KINDS, SETTINGS
 from trimaran_settings.plugin_files import identified
-from trimaran_settings.plugin_options import PluginOptions, each_option, merged
-from trimaran_settings.syntax import FILE, parse_option
+from trimaran_settings.plugin_options import PluginOptions, each_option, with_token_options
+from trimaran_settings.syntax import FILE
 from trimaran_settings.targets import Option
 
 #: The settings that the command generates for each member, or that are only for a single one.
@@ -83,8 +83,7 @@ def read_product(path: Path) -> Product:
     if inline := settings.get("auth-token", "").split(",")[1:]:
         if "," in selected["auth_token"]:  # a file's name has lost them already
             selected["auth_token"] = selected["auth_token"].partition(",")[0]
-        table = {name.replace("-", "_"): value for name, value in map(parse_option, inline)}
-        options = merged(options, f"auth.{selected['auth_token']}", table)
+        options = with_token_options(options, selected["auth_token"], inline)
     left_out = list(filter(_LEFT_OUT.fullmatch, settings))
     backup_url = settings.pop("backup-url", None)
     if backup_url and not ("://" in backup_url or backup_url.startswith(("/", "~"))):  # the members cannot share it

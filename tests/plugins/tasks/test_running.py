@@ -264,10 +264,10 @@ def test_member_without_tasks_does_not_load_their_host():
 async def test_task_counts_as_failing_until_it_recovers(monkeypatch, recovery):
     monkeypatch.setattr(runner, "FIRST_DELAY_S", 0.01)
     monkeypatch.setattr(runner, "STEADY_S", 1000)
-    log, is_mended = Log(), False
+    log, is_fixed = Log(), False
 
     async def flaky(_client):
-        if not is_mended:
+        if not is_fixed:
             raise errors.NoLeader
         if recovery == "lasts":
             await trio.sleep_forever()
@@ -278,7 +278,7 @@ async def test_task_counts_as_failing_until_it_recovers(monkeypatch, recovery):
         if recovery == "lasts":
             monkeypatch.setattr(runner, "STEADY_S", 0.05)
             await log.wait("task_failed", len(log.of("task_failed")) + 1)
-        is_mended = True
+        is_fixed = True
         await until(lambda: not metric(node.node, "trimaran_task_failing", "flaky"))
 
 

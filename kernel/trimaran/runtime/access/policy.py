@@ -132,8 +132,10 @@ class Policies:
         """Attach the plugins to their member. Call this once."""
         self.store.member, self._run_outside_turn = member, arrive
         callers = CallerResolver(member, auth, self.system.monotonic)
-        first = [Link("client-cert-optional", Authorizer(_deny_anonymous, inline=True))] * self._needs_credentials
-        self._chain = Chain(member, callers, self, first + self._links, enforces=self.enforces)
+        links = self._links
+        if self._needs_credentials:
+            links = [Link("client-cert-optional", Authorizer(_deny_anonymous, inline=True)), *links]
+        self._chain = Chain(member, callers, self, links, enforces=self.enforces)
         self._agreements = [
             Agreement(member, PeerMethod.POLICY, lambda: self.summary),
             Agreement(member, PeerMethod.POLICY_RULES, self._rules_summary),
@@ -262,7 +264,7 @@ class Policies:
 
 
 def _deny_anonymous(principal: Principal, _action: Action) -> Decision | None:
-    """Takes the place of the TLS handshake, which kept out callers without a certificate whatever the rules allowed."""
+    """With client-cert-optional, the TLS handshake admits anyone, so this denies anonymous callers before any rule applies."""
     return deny("the caller has neither a certificate nor a token") if principal.method == "none" else None
 
 

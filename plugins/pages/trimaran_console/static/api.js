@@ -5,6 +5,9 @@
 
 import { send } from "./contact.js";
 
+/** gRPC's status code. */
+export const PERMISSION_DENIED = 7;
+
 let token = "";
 /** Called when the member does not accept the token, or requires one. */
 let onLoggedOut = () => {};

@@ -1,12 +1,11 @@
 // Diagnostics: calls the Diagnostics service, and shows the clients and key ranges in its responses as text.
 
-import { call } from "./api.js";
+import { PERMISSION_DENIED, call } from "./api.js";
 import { equal, escaped, fromBase64, prefixEnd, shown } from "./bytes.js";
 import { h } from "./dom.js";
 
 /** gRPC's status codes. */
 const NOT_FOUND = 5;
-const PERMISSION_DENIED = 7;
 const UNIMPLEMENTED = 12;
 
 /** The user lacks the permission, or the member lacks the service. Repeating the call does not help. */

@@ -1,12 +1,10 @@
 // Home: the prefix that views open on, for a user who may not read all keys.
 
-import { call } from "./api.js";
+import { PERMISSION_DENIED, call } from "./api.js";
 import { equal, fromBase64, prefixEnd, toBase64 } from "./bytes.js";
 import { bounds } from "./listing.js";
 
 const ALL = new Uint8Array();
-/** gRPC's status code. */
-const PERMISSION_DENIED = 7;
 
 /** The first of the user's prefixes that it may read; empty if it may read all keys, or none is known. */
 export async function homePrefix(user) {

@@ -1,6 +1,6 @@
 // The console's frame: the current view, the logged-in user, and the banner above all views.
 
-import { ApiError, call, logOut, whenLoggedOut } from "./api.js";
+import { ApiError, PERMISSION_DENIED, call, logOut, whenLoggedOut } from "./api.js";
 import { alarms } from "./alarms.js";
 import { watchHealth } from "./banner.js";
 import { promptly } from "./contact.js";
@@ -25,9 +25,6 @@ const TITLES = {
   overview: "Overview", top: "Top", members: "Members", keys: "Keys", watch: "Watch", leases: "Leases", recipes: "Locks and jobs",
   users: "Users", alarms: "Alarms",
 };
-
-/** gRPC's status code. */
-const PERMISSION_DENIED = 7;
 
 const main = document.querySelector("#main");
 const nav = document.querySelector("#views");

@@ -3,14 +3,12 @@
 // This member asks the others for their status over its own links: a page can only call the member that served it, and a
 // browser may not be able to reach the client ports of the others.
 
-import { call } from "./api.js";
+import { PERMISSION_DENIED, call } from "./api.js";
 import { count, h, hex, row, size, table } from "./dom.js";
 import { poll } from "./polling.js";
 import { guarded } from "./problem.js";
 
 const PAUSE_MS = 1500;
-/** gRPC's status code. */
-const PERMISSION_DENIED = 7;
 /** The number of numeric columns. */
 const NUMBERS = 7;
 const COLUMNS = ["Member", "Role", { name: "Term", number: true }, { name: "Commit", number: true },

@@ -2,7 +2,7 @@
 //
 // As on the command line, a time without a zone is local, and stands for the beginning of its second.
 
-import { call } from "./api.js";
+import { PERMISSION_DENIED, call } from "./api.js";
 import { refusal } from "./problem.js";
 
 const UNITS_S = { ns: 1e-9, us: 1e-6, "\u00b5s": 1e-6, ms: 1e-3, s: 1, m: 60, h: 3600, d: 86400, w: 604800 };
@@ -19,7 +19,6 @@ const SECOND_MAX = 253370764800;
 /** The members' clocks may differ by this much without a warning. */
 const SKEW_S = 5;
 const REVISIONS_PER_CALL = 1000;
-const PERMISSION_DENIED = 7;
 
 /** Unix seconds of a typed time. The syntax is that of trimaran_support/times.py, and one table tests both. */
 export function parseTime(typed, now) {

@@ -1,14 +1,12 @@
 // Users and roles with their permissions. Only root sees all of them; other users see themselves.
 
-import { call } from "./api.js";
+import { PERMISSION_DENIED, call } from "./api.js";
 import { equal, fromBase64, prefixEnd, shown } from "./bytes.js";
 import { counted, h, row, table } from "./dom.js";
 import { guarded } from "./problem.js";
 
 /** How many roles and users are requested at the same time. */
 const CONCURRENCY = 20;
-/** gRPC's status code. */
-const PERMISSION_DENIED = 7;
 
 export function users(place, { signal, user }) {
   const body = h("div", {}, h("p", { class: "quiet" }, "Asking…"));
