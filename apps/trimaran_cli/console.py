@@ -179,7 +179,7 @@ class _Site:
             await self._watch(messages, response, exchange)
             return
         message = request.read(parse(body)).SerializeToString()
-        if path.endswith("/Authenticate"):
+        if path.endswith(("/Authenticate", "/Revoke")):
             raise StatusError(StatusCode.PERMISSION_DENIED, "to log in, pass --user to `trimaran console`")
         if not (self._write or path in _REPORTS or is_read(path, message)):
             raise StatusError(StatusCode.PERMISSION_DENIED, "to make changes, pass --write to `trimaran console`")

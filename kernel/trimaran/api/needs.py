@@ -174,7 +174,8 @@ def alarm(needs: Needs, request: pb.AlarmRequest) -> None:
     needs.needs_user = True
 
 
-def login(needs: Needs, _request: pb.AuthenticateRequest) -> None:
+def login(needs: Needs, _request: Any) -> None:
+    """Logging in or out. No authorizer is asked, but observers record it."""
     needs.is_write = True
 
 

@@ -153,6 +153,8 @@ _ROWS = (
 
     _keyed("Expiring/Put", None, "", parse=parse_expiring_put, validate=checks.check_expiring_put, needs=needs.expiring_put),
     _row("Members/Ban", _ROOT, None),
+    # Its service checks the token. No rule or plugin may keep a user from logging out.
+    _row("Tokens/Revoke", _OPEN, None, "tokens/revoke", needs=needs.login, on_learners=_ALL, is_vital=True),
     _row("History/Times", _USER, None, "history/times", on_learners=_READ_ONLY, retryable=True),
 
     # Services plugins serve these. A member takes their access and their learners from the plugin's declaration.

@@ -1,7 +1,7 @@
 """Authorizes the open watches of a stream again whenever permissions change, and limits the stream's age.
 
 A watch outlives its token, as in etcd, so it is checked as the stream's latest caller, and not by `authorize`, which
-verifies the call's credentials. It ends when its permission is revoked, or its user is deleted.
+verifies the call's credentials. It ends when its permission or its token is revoked, or its user is deleted.
 Invariant: from a change of rules until a watch is authorized again, it delivers nothing.
 """
 
@@ -16,6 +16,7 @@ from trimaran.api.errors import ApiError, StatusCode, StatusError
 from trimaran.api.needs import WATCH, Needs
 from trimaran.api.policy import Action, Event, Outcome, Principal, Request
 from trimaran.member.access.authorizers import Verdict
+from trimaran.member.access.callers import token_of
 from trimaran.member.base.steps import Running, Steps, run
 from trimaran.member.base.timers import Timer
 from trimaran.mvcc.watch import Watcher
@@ -90,6 +91,9 @@ class WatchGuard:
 
     def auth_changed(self) -> None:
         access, auth = self._access, self._call.member.machine.auth
+        if access.callers.is_revoked(token_of(self._call.outer)):
+            self._call.abort(errors.InvalidAuthToken())
+            return
         was_stored, self._is_stored = self._is_stored, auth.user(self.principal.name) is not None
         if was_stored and not self._is_stored and access.identifies:
             for watcher in self._service.watchers():

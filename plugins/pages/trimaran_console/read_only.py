@@ -17,7 +17,7 @@ from trimaran.api.errors import ApiError, StatusCode, StatusError
 from trimaran.api.services import SPECS
 
 READ_ONLY: Final = "the console is read-only: use etcdctl, or set write = true in the [plugins.pages.console] table"
-#: Authenticate and AuthStatus are needed to log in.
+#: Authenticate and AuthStatus are needed to log in, and Revoke to log out.
 READS: Final = frozenset(
     f"/etcdserverpb.{name}"
     for name in (
@@ -35,6 +35,7 @@ READS: Final = frozenset(
         "Auth/RoleGet",
     )
 ) | {
+    "/trimaran.Tokens/Revoke",
     "/trimaran.History/Times",
     "/trimaran.Diagnostics/Top",
     "/trimaran.Diagnostics/Leases",

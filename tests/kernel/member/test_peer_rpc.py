@@ -48,8 +48,8 @@ def test_refusal_decodes_to_the_original_error(error: errors.ApiError) -> None:
     assert type(told) is type(error)
 
 
-@pytest.mark.parametrize("body", [b"Unheard new words", b"StatusError words", b"Exception words", b"", b"\xff\xfe"])
-def test_unknown_error_keeps_its_text(body: bytes) -> None:
-    told = _error(body)
+@pytest.mark.parametrize("name", [b"Unheard", b"StatusError", b"Exception", b"", b"\xff\xfe"])
+def test_unknown_error_keeps_its_text(name: bytes) -> None:
+    told = _error(name + b" new words")
     assert type(told) is errors.ApiError
-    assert told.text in body.decode("utf-8", "replace")
+    assert told.text == "new words"

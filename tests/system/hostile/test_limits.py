@@ -27,6 +27,7 @@ from trimaran.api.messages import (
     WatchRequest,
 )
 from trimaran.member import member
+from trimaran.member.access.callers import REVOKED_MAX
 from trimaran.member.base import config
 from trimaran.member.base.quota import FairQuota, Semaphore
 from trimaran.member.base.steps import run
@@ -104,6 +105,7 @@ ROWS: dict[str, list[float]] = {
     "peer RPCs and responses for a member that cannot be reached": [peer_rpcs.HELD_MAX],
     "a message between members": [peers.MESSAGE_BYTES_MAX],
     "handshakes in progress on a peer port": [sockets.HALF_OPEN_MAX, peers.HANDSHAKE_S],
+    "[revoked tokens](../console.md#security) that a member remembers": [REVOKED_MAX],
     "one request": [config.MAX_REQUEST_BYTES],
     "one message, also after decompression": [config.MAX_REQUEST_BYTES + OVERHEAD_BYTES],
     "operations of a transaction": [config.MAX_TXN_OPS],

@@ -6,7 +6,9 @@ Source: etcd server/auth/store.go, AuthInfoFromCtx (behaviour).
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections import Counter
+from collections.abc import Callable, Mapping, Sequence
+from hashlib import sha256
 from typing import Final, Protocol
 
 from trimaran.api.call import AsTask, Call, InProcess
@@ -21,6 +23,8 @@ TOKEN_FIELDS: Final = ("token", "authorization")
 _BEARER: Final = "bearer "
 #: A connection's token is verified once per this interval. So it may be accepted this long after its expiry.
 TOKENS_KEPT_S: Final = 0.05
+#: How many revoked tokens a member remembers.
+REVOKED_MAX: Final = 1_024
 _NO_GROUPS: Final[frozenset[str]] = frozenset()
 
 
@@ -46,6 +50,7 @@ class CallerResolver:
     voided_at: the auth revision at which all tokens were invalidated.
     generation: increases whenever users, roles or an authorizer's rules change.
     voided_generation: the last generation before all tokens were invalidated.
+    revoked: the user of each revoked token, by its digest, oldest first. The token plugin may still know the token.
     """
 
     def __init__(self, member: Member, port: AuthPort, monotonic: Callable[[], float]) -> None:
@@ -53,6 +58,7 @@ class CallerResolver:
         self.voided_at = 0
         self.generation = 0
         self.voided_generation = -1
+        self.revoked: dict[str, str] = {}
         self._member = member
         self._monotonic = monotonic
         self._guarded: dict[Guarded, None] = {}
@@ -110,9 +116,9 @@ class CallerResolver:
         return token.given_at > auth.revision or (auth.enabled and auth.user(token.who.user) is None)
 
     def unknown_token(self, call: Call) -> str:
-        """The call's token if the token plugin does not know it; otherwise an empty string."""
+        """The call's token if the token plugin does not know it, and it was not revoked; otherwise an empty string."""
         field = _token_field(call)
-        if field is not None:
+        if field is not None and not self.is_revoked(_token(field)):
             try:
                 self._verify(field, call.peer)
             except ApiError as error:
@@ -132,7 +138,7 @@ class CallerResolver:
         kept = self._verified.get(peer)
         if kept is None or kept.field != field:
             token = _token(field)
-            bearer = self.port.resolve(token)
+            bearer = None if self.is_revoked(token) else self.port.resolve(token)
             if bearer is None or not bearer[0]:
                 raise InvalidAuthToken
             user, given_at = bearer
@@ -172,10 +178,43 @@ class CallerResolver:
     def notify(self) -> None:
         """Permissions may have changed. Long-lived readers learn it before they get further events."""
         self.generation += 1
+        self._check_again()
+
+    def is_revoked(self, token: str) -> bool:
+        return bool(self.revoked) and token_digest(token) in self.revoked
+
+    def revoke(self, revoked: Mapping[str, str]) -> None:
+        """Refuse the tokens with these digests from now on. The values are their users."""
+        while self.revoked and len(self.revoked.keys() | revoked.keys()) > REVOKED_MAX:
+            self._forget_busiest_user()
+        self.revoked.update(revoked)
+        self._check_again()
+
+    def _forget_busiest_user(self) -> None:
+        """Make room at the cost of the user with the most logouts, whose other clients must then log in again.
+
+        The newer half of its revocations stays, for a member that has missed them.
+        """
+        busiest = Counter(self.revoked.values()).most_common(1)[0][0]
+        self.port.forget(busiest)
+        digests = [digest for digest, user in self.revoked.items() if user == busiest]
+        for digest in digests[: (len(digests) + 1) // 2]:
+            del self.revoked[digest]
+
+    def _check_again(self) -> None:
         self._verified.clear()
         for guarded in list(self._guarded):
             if guarded in self._guarded:  # an earlier one may have closed its connection
                 guarded.auth_changed()
+
+
+def token_of(call: Call) -> str:
+    """An empty string if it has none."""
+    return _token(_token_field(call) or "")
+
+
+def token_digest(token: str) -> str:
+    return sha256(token.encode(errors="replace")).hexdigest()
 
 
 def _token_field(call: Call) -> str | None:

@@ -46,6 +46,7 @@ from trimaran_server.pipeline.long_calls import reply_now, run_for, when_current
 from trimaran_server.pipeline.pipeline import Handler, Pipeline
 from trimaran_server.services.auth.attempts import Attempts
 from trimaran_server.services.auth.token_lookup import TokenLookup
+from trimaran_server.services.auth.token_revocation import REVOKE_PATH, TokenRevocation
 from trimaran_server.services.auth.token_sharing import TokenSharing
 
 SERVICE = "/etcdserverpb.Auth/"
@@ -90,7 +91,8 @@ def handlers(pipeline: Pipeline) -> Mapping[str, Handler]:
         "RoleList": service.role_list,
         **{name: partial(service.change, kind) for name, kind in _PLAIN.items()},
     }
-    return {SERVICE + name: handle for name, handle in named.items()}
+    revocation = TokenRevocation(pipeline.access)
+    return {SERVICE + name: handle for name, handle in named.items()} | {REVOKE_PATH: revocation.revoke}
 
 
 class AuthService:

@@ -111,7 +111,9 @@ class TokenLookup:
             resume(self._member.stopped or error)
 
     def _confirm(self, body: bytes) -> Generator[Wait, Any, bytes]:
-        resolve = self._port.resolve_local
+        def resolve(token: str) -> tuple[str, int] | None:
+            return None if self._callers.is_revoked(token) else self._port.resolve_local(token)
+
         known = [token for token in body.decode(errors="replace").split("\n") if resolve(token) is not None]
         if not known:
             return b""

@@ -64,7 +64,10 @@ def test_plugin_with_the_same_rules_decides_the_same_without_the_stored_roles(pa
 @ROWS
 def test_rbac_in_a_chain_allows_nothing_while_auth_is_disabled(path, request_, expected):
     is_open = expected == OPEN or path == STATUS
-    assert results(path, request_, abstain, "rbac", callers=["auth off"]) == {"auth off": SERVED if is_open else EMPTY}
+    refusal = expected[0] if expected[0] != SERVED else EMPTY  # logging out needs a token, not a user
+    assert results(path, request_, abstain, "rbac", callers=["auth off"]) == {
+        "auth off": SERVED if is_open else refusal
+    }
 
 
 def test_rpc_that_is_missing_from_the_table_cannot_be_served():

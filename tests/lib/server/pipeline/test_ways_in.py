@@ -28,7 +28,11 @@ from trimaran_console.read_only import READS
 from trimaran_etcd.gateway import routes
 
 WATCH = "/etcdserverpb.Watch/Watch"
-GUARDED = [(path, request) for path, request, access in TABLE if access != OPEN and not path.endswith("AuthStatus")]
+GUARDED = [
+    (path, request)
+    for path, request, access in TABLE
+    if access != OPEN and not path.endswith(("AuthStatus", "/Revoke"))
+]
 
 
 def json_routes():

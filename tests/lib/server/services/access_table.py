@@ -104,6 +104,7 @@ TABLE: list[tuple[str, Any, tuple[str, ...]]] = [
         READ_AND_WRITE,
     ),
     ("/trimaran.Members/Ban", pb.BanRequest(name="m"), ROOT),
+    ("/trimaran.Tokens/Revoke", pb.RevokeTokenRequest(), (TOKEN, TOKEN, TOKEN, *(SERVED,) * 5)),
     ("/trimaran.History/Times", pb.TimesRequest(second=1, revisions=[1]), USER),
     ("/trimaran.Diagnostics/Top", pb.TopRequest(milliseconds=1), ROOT),
     ("/trimaran.Diagnostics/Connections", pb.ConnectionsRequest(), ROOT),

@@ -185,7 +185,7 @@ SCRIPTS = {
 }
 #: Endless streams, which test_streams.py covers; and LATER, the routes that etcd 3.4 does not have.
 ELSEWHERE = {"watch", "election/observe", "maintenance/snapshot"}
-LATER = {"auth/status", "maintenance/downgrade", "maintenance/hashkv", "history/times"}
+LATER = {"auth/status", "maintenance/downgrade", "maintenance/hashkv", "history/times", "tokens/revoke"}
 LATER |= {f"diagnostics/{name}" for name in ("top", "connections", "watches", "leases", "describe")}
 
 
@@ -251,13 +251,17 @@ def test_every_route_is_tested() -> None:
 
 def test_routes_match_etcds_annotations() -> None:
     """etcd api/etcdserverpb/rpc.proto and the two services beside it have 51 paths."""
-    assert len([path for path in paths() if not path.startswith(("/v3/history/", "/v3/diagnostics/"))]) == 51
+    assert (
+        len([path for path in paths() if not path.startswith(("/v3/history/", "/v3/tokens/", "/v3/diagnostics/"))])
+        == 51
+    )
 
 
 @pytest.mark.parametrize("path", sorted(LATER))
 def test_routes_added_after_3_4_are_served(path: str, member: Server) -> None:
     response = ask(member, f"/v3/{path}", {})
-    assert response.json["message"].startswith("etcdserver:") if "downgrade" in path else response.json["header"]
+    is_refused = path in ("maintenance/downgrade", "tokens/revoke")
+    assert response.json["message"].startswith("etcdserver:") if is_refused else response.json["header"]
     assert ask(member, f"/v3beta/{path}", {}).status == response.status
 
 

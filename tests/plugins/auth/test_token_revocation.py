@@ -1,0 +1,100 @@
+"""A revoked token is refused by every member, and no member that has missed the revocation brings it back."""
+
+import pytest
+
+from tests.kernel.member.guarded_cluster import PUT, GuardedCluster, local_tokens
+from trimaran.api import errors
+from trimaran.api import messages as pb
+from trimaran.member.access.callers import REVOKED_MAX, token_digest
+from trimaran.member.parts.peer_rpc_codec import PeerMethod, PeerRpc
+from trimaran_server.services.auth.token_revocation import PAUSE_S_MAX, RESEND_S, REVOKE_PATH
+
+OK = (0, "")
+INVALID = (errors.InvalidAuthToken.code, errors.InvalidAuthToken.text)
+
+
+@pytest.fixture
+def guarded():
+    return local_tokens()
+
+
+def ask(guarded, peer, token, path=PUT):
+    request = pb.PutRequest(key=b"k") if path == PUT else pb.RevokeTokenRequest()
+    call = guarded.start(peer, path, request, token)
+    guarded.cluster.finish([call])
+    return call
+
+
+def statuses(guarded, token):
+    return [ask(guarded, peer, token).status for peer in guarded.cluster.alive]
+
+
+def test_only_that_token_and_its_watches_end(guarded):
+    for port in guarded.ports.values():
+        port.given["other"] = ("u", 1)
+    here, there = guarded.cluster.followers
+    ended, kept = guarded.watch(there, "u"), guarded.watch(there, "other")
+    assert statuses(guarded, "u") == [OK] * 3
+    assert not ask(guarded, here, "u", REVOKE_PATH).answer.unconfirmed
+    assert (ended.status, kept.status) == (INVALID, None)
+    assert statuses(guarded, "u") == [INVALID] * 3
+    assert statuses(guarded, "other") == [OK] * 3
+
+
+def test_member_that_has_missed_it_is_named_and_told_later(guarded):
+    cluster = guarded.cluster
+    here, deaf = cluster.followers
+    cluster.lost = lambda _sender, to, message: (
+        to == deaf.id and isinstance(message, PeerRpc) and message.method is PeerMethod.TOKENS_REVOKED
+    )
+    assert ask(guarded, here, "u", REVOKE_PATH).answer.unconfirmed == [deaf.id]
+    cluster.run(3 * RESEND_S)
+    assert [ask(guarded, peer, "u").status for peer in (deaf, here)] == [OK, INVALID]
+    cluster.lost = lambda *_: False
+    cluster.run(8 * RESEND_S)
+    assert statuses(guarded, "u") == [INVALID] * 3
+
+
+def test_revocations_are_repeated_rarely_except_on_a_new_link(guarded):
+    def sent_within(seconds):
+        cluster.carried.clear()
+        cluster.run(seconds)
+        return any(isinstance(each, PeerRpc) and each.method is PeerMethod.TOKENS_REVOKED for each in cluster.carried)
+
+    cluster = guarded.cluster
+    here, restarted = cluster.followers
+    ask(guarded, here, "u", REVOKE_PATH)
+    cluster.run(PAUSE_S_MAX + 10 * RESEND_S)
+    assert not sent_within(PAUSE_S_MAX / 2)
+    here.member.link_up(restarted.id)
+    assert sent_within(2 * RESEND_S)
+
+
+def test_token_that_only_another_member_knows_is_revoked(guarded):
+    here, holder = guarded.cluster.followers
+    guarded.ports[holder.id].given["missed"] = ("u", 1)
+    assert ask(guarded, here, "missed", REVOKE_PATH).status == OK
+    assert statuses(guarded, "missed") == [INVALID] * 3
+
+
+def test_signed_token_is_refused_with_the_reason():
+    guarded = GuardedCluster()
+    assert "cannot be revoked" in ask(guarded, guarded.cluster.leader, "u", REVOKE_PATH).status[1]
+
+
+def test_many_logouts_revive_no_token_and_end_only_that_users_others(guarded):
+    leader = guarded.cluster.leader
+    guarded.ports[leader.id].given["root 2"] = ("root", 1)
+    ask(guarded, leader, "root 2", REVOKE_PATH)
+    for number in range(REVOKED_MAX):
+        guarded.ports[leader.id].given[f"u{number}"] = ("u", 1)
+        assert ask(guarded, leader, f"u{number}", REVOKE_PATH).status == OK
+    for token in ("u", "u0", f"u{REVOKED_MAX - 1}", "root 2"):
+        assert statuses(guarded, token) == [INVALID] * 3
+    assert statuses(guarded, "root") == [OK] * 3
+    cluster, deaf = guarded.cluster, guarded.cluster.followers[0]
+    cluster.carried.clear()
+    leader.member.link_up(deaf.id)
+    cluster.run(2 * RESEND_S)
+    recent = token_digest(f"u{REVOKED_MAX - 100}").encode()
+    assert any(isinstance(each, PeerRpc) and recent in each.body for each in cluster.carried)
