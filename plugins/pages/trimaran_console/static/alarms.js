@@ -3,7 +3,7 @@
 import { call, change } from "./api.js";
 import { button, h, hex, row, table } from "./dom.js";
 import { poll } from "./polling.js";
-import { guarded } from "./problem.js";
+import { guarded, guardedChange } from "./problem.js";
 
 const PAUSE_MS = 2000;
 export const MEANINGS = {
@@ -30,8 +30,7 @@ export function alarms(place, { signal, write }) {
     const id = alarm.memberID ?? "0";
     return row([h("strong", { class: "bad" }, String(alarm.alarm)), `${names.get(id) ?? ""} ${hex(id)}`,
       MEANINGS[alarm.alarm] ?? "An alarm type that this version does not know.",
-      write ? button("Disarm", () => guarded(notice, "Alarm", async () => {
-        notice.replaceChildren();
+      write ? button("Disarm", () => guardedChange(notice, "Disarm", `Alarm ${alarm.alarm} of ${hex(id)}`, async () => {
         await change("maintenance/alarm", { action: "DEACTIVATE", memberID: id, alarm: alarm.alarm });
         await load();
       }), { class: "danger" }) : ""]);

@@ -162,6 +162,14 @@ export async function logIn(name, password) {
   token = (await call("auth/authenticate", { name, password })).token;
 }
 
-export function logOut() {
+/** Forgets the token immediately, and revokes it. Resolves to the members that have not confirmed that. */
+export async function logOut() {
+  const revoking = call("tokens/revoke");
   token = "";
+  try {
+    return (await revoking).unconfirmed ?? [];
+  } catch (error) {
+    if (error.needsLogin) return []; // it was no longer valid
+    throw error;
+  }
 }

@@ -4,7 +4,7 @@ import { change } from "./api.js";
 import { toBase64, typed, untyped } from "./bytes.js";
 import { h } from "./dom.js";
 import { valueEditor } from "./editor.js";
-import { guarded } from "./problem.js";
+import { guardedChange } from "./problem.js";
 
 /** Fill `place` with the form. The name starts out as `prefix`; `created(key)` is called after the write. */
 export function createForm(place, prefix, created) {
@@ -23,7 +23,7 @@ export function createForm(place, prefix, created) {
   }
 
   place.replaceChildren(h("h3", {}, "New key"), notice,
-    h("form", { onsubmit: (event) => { event.preventDefault(); guarded(notice, "Create", create); } },
+    h("form", { onsubmit: (event) => { event.preventDefault(); guardedChange(notice, "Create", name.value, create); } },
       h("label", { class: "wide" }, "Key", name), value.elements,
       h("button", { type: "submit" }, "Create")));
   name.focus();

@@ -6,7 +6,7 @@ import { diff } from "./diff.js";
 import { button, count, counted, h, leaseId, row, table } from "./dom.js";
 import { valueEditor } from "./editor.js";
 import { History } from "./history.js";
-import { guarded, showFailure } from "./problem.js";
+import { guarded, guardedChange } from "./problem.js";
 import { revertPanel } from "./revert.js";
 import { fragment } from "./route.js";
 import { timesOf } from "./times.js";
@@ -111,8 +111,7 @@ function writing(key, kv, changed) {
 
   /** Write only if the key still is as `seen`, so that no unseen value is overwritten. `value` is null to delete it. */
   async function commit(value, seen) {
-    await guarded(notice, value ? "Put" : "Delete", async () => {
-      notice.replaceChildren();
+    await guardedChange(notice, value ? "Put" : "Delete", shown(key, { line: true }), async () => {
       const { succeeded, responses } = await change("kv/txn", {
         compare: [{ key: name, target: "MOD", result: "EQUAL", mod_revision: seen?.mod_revision ?? "0" }],
         success: [value ? { request_put: { key: name, value: toBase64(value), lease: seen?.lease ?? "0" } }
@@ -122,8 +121,6 @@ function writing(key, kv, changed) {
       if (succeeded) changed(key);
       else notice.replaceChildren(conflict(value, responses[0].response_range.kvs?.[0]));
     });
-    // The user has left this key meanwhile, and must still learn of a failure.
-    if (!notice.isConnected && notice.hasChildNodes()) showFailure(h("div", {}, h("p", {}, shown(key, { line: true })), notice));
   }
 
   function conflict(value, newer) {

@@ -5,7 +5,7 @@ import { fromBase64, shown } from "./bytes.js";
 import { Unavailable, client, diagnose } from "./diagnostics.js";
 import { button, count, counted, h, hex, leaseId, link, row, table } from "./dom.js";
 import { poll } from "./polling.js";
-import { guarded } from "./problem.js";
+import { guarded, guardedChange } from "./problem.js";
 
 const PAGE = 25;
 const KEYS_SHOWN = 5;
@@ -79,8 +79,7 @@ export function leases(place, { signal, write, show }) {
 
   async function revoke(life, keys) {
     if (!confirm(`Revoke lease ${leaseId(life.ID)}, and delete its ${counted(keys, "key")}?`)) return;
-    await guarded(notice, "Revoke", async () => {
-      notice.replaceChildren();
+    await guardedChange(notice, "Revoke", `Lease ${leaseId(life.ID)}`, async () => {
       await change("lease/revoke", { ID: life.ID });
       await load();
     });

@@ -4,7 +4,7 @@ import { ApiError, PERMISSION_DENIED, call, logOut, whenLoggedOut } from "./api.
 import { alarms } from "./alarms.js";
 import { watchHealth } from "./banner.js";
 import { promptly } from "./contact.js";
-import { button, h } from "./dom.js";
+import { button, counted, h } from "./dom.js";
 import { homePrefix } from "./home.js";
 import { keys } from "./keys.js";
 import { leases } from "./leases.js";
@@ -12,7 +12,7 @@ import { loginForm } from "./login.js";
 import { members } from "./members.js";
 import { overview } from "./overview.js";
 import { pluginViews } from "./plugins.js";
-import { problem, showFailure, showUnhandled } from "./problem.js";
+import { endFailures, problem, refusal, showFailure, showUnhandled } from "./problem.js";
 import { recipes } from "./recipes.js";
 import { currentRoute, remember } from "./route.js";
 import { top } from "./top.js";
@@ -70,7 +70,7 @@ async function begin(name) {
     button(TITLES[name], () => show(name), { "data-view": name })));
   nav.querySelector('[data-view="alarms"]').append(badge);
   who.replaceChildren(write ? "may write" : "read-only", user ? ` · ${user} ` : "",
-    user ? button("Log out", () => { logOut(); askWho(); }) : "");
+    user ? button("Log out", leave) : "");
   if (!Object.hasOwn(VIEWS, currentRoute().view)) remember(home.length ? "keys" : "overview", {}, { replace: true });
   followUrl();
   watchHealth(notice, badge, session.signal);
@@ -87,8 +87,20 @@ function askWho(error) {
   nav.hidden = true;
   who.replaceChildren();
   notice.hidden = true;
-  showFailure();
+  endFailures();
   main.replaceChildren(loginForm(begin, error));
+}
+
+async function leave() {
+  const revoking = promptly(logOut());
+  askWho();
+  try {
+    const { length } = await revoking;
+    if (length) throw new Error(`${counted(length, "member")} did not confirm it`);
+  } catch (error) {
+    const advice = "This page has forgotten its token, but a copy of it may work until it expires.";
+    showFailure(problem(refusal(error.message, advice), "Log out"));
+  }
 }
 
 whenLoggedOut((error) => {

@@ -24,6 +24,44 @@ export function showFailure(content = "") {
   document.querySelector("#failure").replaceChildren(content);
 }
 
+/** Counts logouts. */
+let endedSessions = 0;
+
+/** Remove the failure above the view. No action that has begun can show another. */
+export function endFailures() {
+  endedSessions++;
+  showFailure();
+}
+
+/** Returns a `showFailure` for an action that may outlast its view, but must show nothing after a logout. */
+export function lateReporter() {
+  const began = endedSessions;
+  return (content) => {
+    if (began === endedSessions) showFailure(content);
+  };
+}
+
+/** The names of the changes that await their response. */
+const pending = new Set();
+
+/**
+ * `guarded` for a change of `subject`. A second click is ignored meanwhile, because it would conflict with the first.
+ * If the user has left `place`, what it has to say appears above the view.
+ */
+export async function guardedChange(place, doing, subject, act) {
+  const heading = h("p", {}, subject);
+  const name = `${doing} ${heading.textContent}`;
+  if (pending.has(name)) return;
+  const report = lateReporter();
+  place.replaceChildren();
+  pending.add(name);
+  await guarded(place, doing, act);
+  pending.delete(name);
+  if (place.isConnected || !place.hasChildNodes()) return;
+  for (const each of place.querySelectorAll("button")) each.remove(); // they would refresh a view that is gone
+  report(h("div", {}, heading, place));
+}
+
 /** Show every error that no action has handled. */
 export function showUnhandled() {
   function show(error) {

@@ -3,7 +3,7 @@
 // A step is {action, key, value, lease, seen}, with key and value in base64. It is written only if the key's mod revision
 // is still `seen`, which is "0" for a missing key.
 
-import { ApiError, call } from "./api.js";
+import { ApiError, call, change } from "./api.js";
 import { toBase64 } from "./bytes.js";
 import { deletedSince } from "./history.js";
 import { bounds } from "./listing.js";
@@ -97,15 +97,18 @@ async function stepFor(wanted, current, { deletedOnly, withoutLease }, exists) {
   return { ...step, action: withoutLease ? step.action : "skip", leaseEnded: true };
 }
 
-/** Makes the writes of a plan. `result` is {written, skipped: [{key, reason}], undo, hasGap}, and is kept up to date. */
+/**
+ * Makes the writes of a plan. `result` is {written, skipped: [{key, reason}], undo, hasGap, isUncertain}, and is kept up to date.
+ * `signal` stops it only between batches, so that the result is complete.
+ */
 export async function apply(keys, { steps, previewed }, { withoutLease }, result, progress, signal) {
   const skip = ({ key }, reason) => result.skipped.push({ key, reason });
 
   // Only the history shows that a missing key was created and deleted again; a comparison cannot.
   const deleted = new Set();
   let checked = previewed;
-  async function readDeletes(end) {
-    const found = await deletedSince(range(keys), checked, signal, end);
+  async function readDeletes(end, stop = new AbortController().signal) {
+    const found = await deletedSince(range(keys), checked, stop, end);
     for (const key of found.deleted) deleted.add(key);
     result.hasGap ||= found.hasGap;
   }
@@ -117,7 +120,7 @@ export async function apply(keys, { steps, previewed }, { withoutLease }, result
     if (revision > checked + 1n) await readDeletes(revision);
     checked = revision;
     for (const step of batch.filter(({ key }) => deleted.has(key))) {
-      const { reason } = await commit([{ ...step, action: "delete", seen: String(revision) }], signal);
+      const { reason } = await commit([{ ...step, action: "delete", seen: String(revision) }]);
       if (reason && reason !== CHANGED) throw refusal(reason, "A key that another client had just deleted was restored, and remains.");
       result.written -= 1;
       skip(step, CHANGED);
@@ -129,7 +132,10 @@ export async function apply(keys, { steps, previewed }, { withoutLease }, result
     for (const step of wanted.filter(({ key }) => deleted.has(key))) skip(step, CHANGED);
     const batch = wanted.filter(({ key }) => !deleted.has(key));
     if (!batch.length) return;
-    const { reason, revision } = await commit(batch, signal);
+    const { reason, revision } = await commit(batch).catch((error) => {
+      result.isUncertain = error.wasChange;
+      throw error;
+    });
     if (!reason) {
       await written(batch, revision);
     } else if (batch.length > 1) {
@@ -142,8 +148,9 @@ export async function apply(keys, { steps, previewed }, { withoutLease }, result
     }
   }
 
-  await readDeletes();
+  await readDeletes(undefined, signal);
   for (const batch of batches(steps.filter(({ action }) => action !== "skip"))) {
+    signal.throwIfAborted();
     await write(batch);
     progress();
   }
@@ -167,26 +174,26 @@ function* batches(steps) {
 }
 
 /** Resolves to {revision}, or to {reason} if nothing was written. */
-async function commit(batch, signal) {
+async function commit(batch) {
   const request = {
     compare: batch.map(({ key, seen }) => ({ key, target: "MOD", result: "EQUAL", mod_revision: seen })),
     success: batch.map(({ action, key, value, lease }) =>
       (action === "delete" ? { request_delete_range: { key } } : { request_put: { key, value, lease } })),
   };
   try {
-    const { succeeded, header } = await call("kv/txn", request, { signal });
+    const { succeeded, header } = await change("kv/txn", request);
     return succeeded ? { revision: BigInt(header.revision) } : { reason: CHANGED };
   } catch (error) {
     if (error.message === "etcdserver: requested lease not found") return { reason: LEASE_ENDED };
-    if (TOO_LARGE.test(error.message) || await isRejection(error, signal)) return { reason: error.message };
+    if (TOO_LARGE.test(error.message) || await isRejection(error)) return { reason: error.message };
     throw error;
   }
 }
 
-async function isRejection(error, signal) {
+async function isRejection(error) {
   if (!(error instanceof ApiError)) return false;
   if (!error.message.includes("database space exceeded")) return REJECTIONS.includes(error.code) && !NOT_OF_A_KEY.test(error.message);
   // Without an alarm, it is the quota of one prefix.
-  const { alarms } = await call("maintenance/alarm", {}, { signal }).catch(() => ({}));
+  const { alarms } = await call("maintenance/alarm").catch(() => ({}));
   return !alarms?.length;
 }

@@ -2,7 +2,7 @@
 
 import { fromBase64, shown, toBase64 } from "./bytes.js";
 import { button, count, counted, h, row, table, withCode } from "./dom.js";
-import { guarded } from "./problem.js";
+import { guarded, lateReporter } from "./problem.js";
 import { apply, CHANGED, plan } from "./revert-plan.js";
 
 const ROWS = 100;
@@ -45,6 +45,7 @@ export function revertPanel(place, keys, revision, { signal, write }, changed) {
   async function run(planned, options, writes) {
     if (!confirm(`Revert ${counted(writes, "key")} to revision ${revision}?`)) return;
     const result = { written: 0, skipped: [], undo: null };
+    const report = lateReporter();
     const [status, failure] = [h("p", { role: "status" }), h("div", {})];
     const done = () => `${count(result.written)} of ${counted(writes, "key")}`;
     const progress = () => status.replaceChildren(`Writing: ${done()}. Leaving this panel stops the revert.`);
@@ -56,12 +57,16 @@ export function revertPanel(place, keys, revision, { signal, write }, changed) {
       await apply(keys, planned, options, result, progress, signal);
       if (!result.skipped.some(({ reason }) => reason !== CHANGED)) sessionStorage.removeItem(unfinished);
     });
-    if (signal.aborted) return;
     const undone = options.seenRevision ? "this run, but no earlier one" : "this";
-    status.replaceChildren(`Reverted ${done()}.`, result.undo === null ? "" : ` To undo ${undone}, revert to revision ${result.undo}.`);
+    status.replaceChildren(`Reverted ${result.isUncertain ? "at least " : ""}${done()}.`,
+      result.undo === null ? "" : ` To undo ${undone}, revert to revision ${result.undo}.`);
     body.append(result.skipped.length ? skippedTable(result.skipped) : "",
-      result.hasGap ? h("p", { class: "warn" }, "The history after the preview was compacted: a key that was created and deleted meanwhile may have been restored.") : "",
-      h("div", { class: "bar" }, button(sessionStorage.getItem(unfinished) ? "Finish this revert" : "New preview", preview)));
+      result.hasGap ? h("p", { class: "warn" }, "The history after the preview was compacted: a key that was created and deleted meanwhile may have been restored.") : "");
+    if (signal.aborted) {
+      report(h("div", { class: "problem", role: "alert" }, "You have left a revert of ", what, ". ", [...body.children]));
+      return;
+    }
+    body.append(h("div", { class: "bar" }, button(sessionStorage.getItem(unfinished) ? "Finish this revert" : "New preview", preview)));
     deletedOnly.disabled = withoutLease.disabled = false;
     changed();
   }

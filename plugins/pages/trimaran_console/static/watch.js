@@ -19,6 +19,8 @@ class Watch {
   /** The first revision that has not been delivered; 0n before the start. */
   next = 0n;
   hidden = 0;
+  /** The cluster that has delivered them. A restore changes its ID. */
+  cluster = null;
   /** Not in the table, from which they would scroll away. */
   gaps = h("div", {});
   box = table("Changes, newest first", COLUMNS, []);
@@ -53,6 +55,10 @@ class Watch {
         return;
       }
       if (message.canceled) throw failed({ message: message.cancel_reason || "the member cancelled the watch" });
+      if (message.created && this.#isReplaced(message.header.cluster_id)) {
+        this.#skipTo(afterNewest, `The store was restored or replaced, so rows may have been undone, and changes before revision ${afterNewest} may be missing.`);
+        return;
+      }
       if (message.created && afterNewest < this.next) {
         // A linearizable read tells a restored store from a member that lags.
         const newest = BigInt((await call("kv/range", { key }, { signal })).header.revision);
@@ -71,6 +77,12 @@ class Watch {
       }
     }
     notice.replaceChildren("The watch was interrupted; it continues where it stopped.");
+  }
+
+  #isReplaced(cluster) {
+    const before = this.cluster ?? cluster;
+    this.cluster = cluster;
+    return before !== cluster;
   }
 
   #skipTo(revision, why) {

@@ -234,3 +234,103 @@ def test_unexpected_exception_is_shown(member, browser, failure):
     page.run(script)
     page.until_text("This is a bug in the console", "#failure")
     page.ask("Page.close")
+
+
+#: Keeps the token of the page's last call in `sent`.
+NOTE_TOKEN = """{
+  const real = fetch;
+  fetch = (url, init) => { window.sent = init.headers.authorization ?? window.sent; return real(url, init); };
+}"""
+
+
+def test_log_out_revokes_the_token_or_says_that_it_could_not(tmp_path, open_page):
+    with running(trimaran(tmp_path, "--storage", "memory")) as server, Proxy(server.port) as proxy:
+        appoint(Gateway(server.url))
+        page = open_page(proxy.url, "members")
+        page.run(NOTE_TOKEN)
+        log_in(page)
+        page.until_text("Leader is")
+        copy = {"authorization": page.run("window.sent")}
+        assert Gateway(server.url).call("cluster/member/list", copy)["members"]
+        page.click("Log out")
+        page.until("performance.getEntriesByType('resource').some(({ name }) => name.endsWith('/tokens/revoke'))")
+        with pytest.raises(Exception, match="invalid auth token"):
+            Gateway(server.url).call("cluster/member/list", copy)
+        assert not page.text("#failure")
+        log_in(page)
+        page.until_text("Leader is")
+        proxy.cut()
+        page.click("Log out")
+        page.until_text("a copy of it may work until it expires", "#failure")
+
+
+#: The responses to transactions wait for `release()`.
+HOLD_WRITES = """{
+  const real = fetch;
+  const released = new Promise((resolve) => { window.release = resolve; });
+  fetch = async (url, init) => {
+    if (url.endsWith("kv/txn")) window.writes = (window.writes ?? 0) + 1;
+    const response = await real(url, init);
+    if (url.endsWith("kv/txn")) { window.held = true; await released; }
+    return response;
+  };
+}"""
+
+
+def test_conflict_is_shown_after_the_key_was_left(member, gateway, open_page):
+    gateway.put(b"left", b"first")
+    page = open_page(member.url, "keys?key=left")
+    edit(page, "draft")
+    gateway.put(b"left", b"theirs")
+    page.run(HOLD_WRITES)
+    page.click("Put")
+    page.click("Members")
+    page.run("release()")
+    page.until_text("so nothing was written", "#failure")
+    assert "anyway" not in page.text("#failure")
+
+
+def test_double_click_writes_once_and_reports_no_conflict(member, gateway, open_page):
+    gateway.put(b"twice", b"first")
+    page = open_page(member.url, "keys?key=twice")
+    edit(page, "draft")
+    page.run(HOLD_WRITES)
+    page.click("Put")
+    page.click("Put")
+    page.run("release()")
+    page.until_text("2 changes", ".panel")
+    assert page.run("window.writes") == 1
+
+
+def test_revert_that_is_left_says_what_it_has_written(member, gateway, open_page):
+    keys = [b"abandoned/%03d" % number for number in range(200)]
+    gateway.put_many(dict.fromkeys(keys, b"old"))
+    revision = gateway.put(b"mark", b"")
+    gateway.put_many(dict.fromkeys(keys, b"new"))
+    before = gateway.put(b"mark", b"")
+    page = open_page(member.url, f"keys?prefix=abandoned/&revision={revision}")
+    page.run("window.confirm = () => true")
+    page.click("Revert this prefix")
+    page.until_text("200 to overwrite", ".panel")
+    page.run(HOLD_WRITES)
+    page.click("Apply 200 changes")
+    page.until("window.held")
+    page.click("Now")
+    page.run("release()")
+    page.until_text(f"Reverted 128 of 200 keys. To undo this, revert to revision {before}.", "#failure")
+    assert (gateway.get(keys[127]), gateway.get(keys[128])) == (b"old", b"new")
+
+
+@pytest.mark.parametrize(
+    ("flags", "words"), [((), "has gone back"), (("--initial-cluster-token=other",), "or replaced")]
+)
+def test_watch_says_that_the_store_is_another(tmp_path, open_page, flags, words):
+    with running(trimaran(tmp_path, "--storage", "memory")) as server:
+        page = open_page(server.url, "watch?prefix=w/")
+        page.until_text("Watching, from")
+        Gateway(server.url).put(b"w/undone", b"")
+        page.until_text("w/undone")
+        server.stop()
+        server.command.extend(flags)
+        server.start()
+        page.until_text(words)

@@ -196,7 +196,7 @@ def test_rejected_keys_are_reported_and_finishing_keeps_newer_writes(open_page):
         page = open_page(node.client_urls[0], f"keys?revision={good}")
         page.click("Revert this prefix")
         page.click("Apply 6 changes")
-        page.until_text("Reverted 1 of 6 keys.", "#revert")
+        page.until_text("Reverted at least 1 of 6 keys.", "#revert")
         assert all(text in page.text("#revert") for text in ("not a boolean", "space exceeded", "no leader"))
         refusals.clear()
         node.delete("c")
