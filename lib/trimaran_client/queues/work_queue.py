@@ -25,7 +25,7 @@ from trimaran_client.queues.delivery import Delivery, read_together
 from trimaran_client.queues.idle_line import IdleLine
 from trimaran_client.queues.job import Job
 from trimaran_client.queues.job_keys import Failure, QueueKeys, RetryPolicy
-from trimaran_client.requests import Delete, Get, Key, KeyLike, Op, Put, encode_key, prefix_bounds
+from trimaran_client.requests import Compare, Delete, Get, Key, KeyLike, Op, Put, encode_key, prefix_bounds
 from trimaran_client.system import SYSTEM
 from trimaran_client.timeouts import one_call
 from trimaran_client.workers import checked_stop_timeout
@@ -230,10 +230,14 @@ class WorkQueue(Named):
             return {}
         return {kv.key.removeprefix(prefix): Failure.decode(kv.value) for kv in page}
 
-    async def _deleting(self, name: bytes) -> list[Delete]:
-        """The operations that delete a dead letter that was moved."""
-        failures = [Delete(self._keys.errors + each) for each in await self._failures([name])]
-        return [Delete(self._keys.dead + name), *failures]
+    async def _remove_letter(self, name: bytes, condition: Compare, *more: Op) -> bool:
+        """Delete a dead letter that was moved, and its failure. A user may be allowed only the letters themselves."""
+        operations = [Delete(self._keys.dead + name), *more]
+        try:
+            done = await self._client.txn(compare=[condition], success=[*operations, Delete(self._keys.errors + name)])
+        except PermissionDenied:
+            done = await self._client.txn(compare=[condition], success=operations)
+        return bool(done)
 
     async def requeue(self, job_id: str) -> bool:
         """Move a dead letter to the back of the queue, to start again at attempt 1. Returns False if there is no such letter.
@@ -248,8 +252,7 @@ class WorkQueue(Named):
             if kv is None:
                 return await self._unpark(name, discards=False)
             retry = Put(self._keys.retry(name, SYSTEM.unix_time(), 0), kv.value, kv.lease)
-            move: list[Op] = [*await self._deleting(name), retry]
-            return bool(await self._client.txn(compare=[Key(kv.key).mod_revision == kv.mod_revision], success=move))
+            return await self._remove_letter(name, Key(kv.key).mod_revision == kv.mod_revision, retry)
 
     async def discard(self, job_id: str) -> bool:
         """Delete a dead letter, given its `id`. Returns False if there is no such letter.
@@ -259,7 +262,7 @@ class WorkQueue(Named):
         """
         name = job_id.encode()
         with one_call(self._client.backend, "discard"):
-            if await self._client.txn(compare=[Key(self._keys.dead + name).exists], success=await self._deleting(name)):
+            if await self._remove_letter(name, Key(self._keys.dead + name).exists):
                 return True
             return await self._unpark(name, discards=True)
 

@@ -54,7 +54,10 @@ def is_directory(text: str) -> bool:
 def creation_advice(directory: str | Path) -> str:
     """For a directory without a store. No command creates one, so that a typing error cannot."""
     program = "import sys, trimaran; trimaran.open_store_blocking(sys.argv[1]).close()"
-    return f"check the path, or create a store with `{shlex.join(['python', '-c', program, str(directory)])}`"
+    return (
+        "check the path. If it is the data-dir of a file such as member.toml, start that program first. "
+        f"Otherwise create a store with `{shlex.join(['python', '-c', program, str(directory)])}`"
+    )
 
 
 def request_socket(directory: str | Path) -> bool:

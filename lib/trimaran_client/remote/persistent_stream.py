@@ -9,12 +9,14 @@ errors that a retry cannot fix reach the handler (`on_failed`).
 
 from __future__ import annotations
 
+import math
 from collections import deque
 from typing import Protocol
 
 import anyio
 
 from trimaran.api.errors import ApiError
+from trimaran_client.log_relay import LOG
 from trimaran_client.remote.balancer import Subchannel
 from trimaran_client.remote.caller import RemoteCaller
 from trimaran_client.remote.channel import Channel, ChannelStream, Metadata
@@ -26,6 +28,8 @@ from trimaran_client.tasks import Tasks
 _TOKENS_MAX = 4
 #: How long a new stream may be silent before its token is replaced.
 _SILENCE_S = 5.0
+#: An interruption that lasts this long is logged. A revoked certificate looks the same as an outage.
+REPORT_AFTER_S = 15.0
 
 
 class StreamHandler(Protocol):
@@ -62,6 +66,8 @@ class PersistentStream:
         self._work = anyio.Event()
         self._running = False
         self._has_received = False
+        #: When the current interruption is logged; None if there is none.
+        self._report_at: float | None = None
 
     def start(self) -> None:
         if not self._running:
@@ -81,6 +87,7 @@ class PersistentStream:
     async def _run(self) -> None:
         backoff = retry_backoff(self._caller.random)
         tokens_refused = 0
+        self._report_at = None
         try:
             while self._handler.wanted:
                 self.token = self._caller.tokens.current
@@ -89,6 +96,7 @@ class PersistentStream:
                 if self._has_received:
                     backoff.reset()
                     tokens_refused = 0
+                    self._report_at = None
                 if failure is None or not self._handler.wanted:
                     continue
                 verdict = classify_error(
@@ -101,9 +109,21 @@ class PersistentStream:
                         self._handler.on_failed(failed)
                 elif verdict is RetryVerdict.RAISE:
                     self._handler.on_failed(failure)
+                else:
+                    self._note_interruption(failure)
                 await anyio.sleep(backoff.next_wait())
         finally:
             self._running = False
+
+    def _note_interruption(self, failure: ApiError) -> None:
+        now = anyio.current_time()
+        if self._report_at is None:
+            self._report_at = now + REPORT_AFTER_S
+        if now >= self._report_at:
+            self._report_at = math.inf
+            LOG.warning(
+                "the %s stream is interrupted, and is being retried: %s", self._path.rpartition("/")[2], failure
+            )
 
     async def _renew_token(self, refused: str) -> ApiError | None:
         try:

@@ -41,6 +41,8 @@ class ThreadConnection:
         self._poll = select.poll()
         self._poll.register(self.socket, select.POLLIN)
         self._unsent, self._sent_bytes = b"", 0
+        #: The text of the socket's first error.
+        self._failure = ""
 
     @property
     def is_reusable(self) -> bool:
@@ -94,7 +96,7 @@ class ThreadConnection:
             except BlockingIOError:
                 size = 0
             except OSError as error:
-                raise_if_from_handler(error)
+                self._note_failure(error)
                 self.socket.end()  # what has arrived can still be read, and may say whether the request was applied
                 size = 0
             self._unsent = data[size:]
@@ -112,17 +114,24 @@ class ThreadConnection:
         except BlockingIOError:  # poll may report data that then fails its checksum
             return False
         except OSError as error:
-            raise_if_from_handler(error)
+            self._note_failure(error)
             data = b""
         tls = self._tls
         if tls is not None and data:
             tls.feed(data)
         self._receive(data if tls is None else tls.read())
         if not data or (tls is not None and tls.closed):
-            self._lose("the server closed the connection")
+            self._lose(self._failure or "the server closed the connection")
         elif tls is not None and tls.failure is not None:
             self._lose(f"TLS: {tls.failure}")
         return True
+
+    def _note_failure(self, error: OSError) -> None:
+        """The socket's methods are in C, so an error with a frame below its caller is a signal handler's."""
+        if error.__traceback__ is not None and error.__traceback__.tb_next is not None:
+            raise error
+        raise_if_from_handler(error)
+        self._failure = self._failure or str(error.strerror)
 
     def _take_output(self) -> bytes:
         data = self.http2.take_output()

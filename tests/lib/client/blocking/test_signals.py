@@ -3,6 +3,7 @@
 A trace function stands in for it, so that a seed chooses the bytecode. It also runs at those where CPython would not.
 """
 
+import errno
 import gc
 import os
 import sys
@@ -20,6 +21,7 @@ from tests.lib.client.blocking.signals import Signals
 from tests.lib.client.ends import SOON_S
 from trimaran import recipes
 from trimaran_client.blocking.waiting import may_be_lost
+from trimaran_client.system import SharedSocket
 from trimaran_client.threads.crossing import Inbox
 
 pytestmark = pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
@@ -329,3 +331,24 @@ def test_wake_up_socket_that_a_traceback_keeps_in_a_cycle_is_closed_without_a_wa
     assert not seen
     with pytest.raises(OSError, match="Bad file descriptor"):
         os.fstat(descriptor)
+
+
+@pytest.mark.posix
+def test_handlers_error_with_a_number_is_not_taken_for_a_failed_send(tmp_path, monkeypatch):
+    def interrupted(self, *arguments):
+        monkeypatch.delattr(SharedSocket, "send")
+        self.send(*arguments)
+        raise Alarm(errno.ETIMEDOUT, "alarm")
+
+    url = "unix://socket"
+    monkeypatch.chdir(tmp_path)
+    with (
+        trimaran.open_node_blocking(data_dir="data", listen_client_urls=[url]) as node,
+        trimaran.connect_blocking(url) as client,
+    ):
+        until(lambda: client.put("k", b"") and any(type(each) is SharedSocket for each in gc.get_objects()))
+        monkeypatch.setattr(SharedSocket, "send", interrupted)
+        with pytest.raises(Alarm):
+            client.put("once", b"")
+        until(lambda: node.get("once"))
+        assert node.get("once").version == 1

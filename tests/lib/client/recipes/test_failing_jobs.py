@@ -153,6 +153,24 @@ async def test_dead_letters_are_read_in_pages_and_discarded(end):
         assert await keys(client, end.key("q")) == []
 
 
+async def test_user_who_may_not_touch_the_errors_still_handles_dead_letters(end):
+    class WithoutErrors(View):
+        async def do(self, op, *, endpoint=None):
+            if any(b"/.errors/" in getattr(each, "key", b"") for each in (op, *getattr(op, "success", ()))):
+                raise errors.PermissionDenied
+            return await super().do(op)
+
+    async with clients(end, 1) as [client]:
+        queue = WorkQueue(Client(WithoutErrors(client.backend)), end.key("q"), attempts_max=1)
+        ids = [await queue.enqueue(b"bad") for _ in range(2)]
+        for _ in ids:
+            await consume(queue)
+        assert [(letter.id, letter.error) for letter in await queue.dead_letters()] == [(each, None) for each in ids]
+        assert await queue.discard(ids[0])
+        assert await queue.requeue(ids[1])
+        assert (await queue.dead_letters(), await queue.count()) == ([], 1)
+
+
 async def test_queue_of_0_3_keeps_its_jobs_attempts_and_claims(end):
     async with clients(end, 1) as [whole]:
         client = whole.namespace(end.key())
