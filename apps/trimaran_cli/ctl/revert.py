@@ -98,6 +98,8 @@ class Job:
             yield f"{counted(preview.restore)} to restore, {preview.overwrite:,} to overwrite, {preview.delete:,} to delete."
         else:
             yield "Nothing to change."
+            if self.to:
+                click.echo("The mistake may be older than that: `trimaran history` shows when keys changed.", err=True)
             if not self.prefix:
                 click.echo("Only this exact key was compared: --prefix includes the keys that begin with it.", err=True)
         if preview.changed:

@@ -67,8 +67,9 @@ def require_carried_over(
 
     `config` is that of a new member, and `backup_url` the user's flag. `given` are the keywords of --config-file.
     """
-    terms = _terms(source.path)
-    _require_current(source.path, terms)
+    recorded = _terms(source.path)
+    _require_current(source.path, recorded)
+    terms = recorded or {}
     if not plaintext and source.is_encrypted():
         require_encrypted(config, loader_for(config), source.path, "add `encrypted` to --wrappers, or pass --plaintext")
     earlier = read_protections(source.path) if source.path.is_dir() else []
@@ -95,12 +96,17 @@ def _refusal(path: Path, refused: list[_Omission]) -> str:
     return "\n".join(map(escaped, lines))
 
 
-def _require_current(path: Path, terms: Mapping[str, str]) -> None:
+def _require_current(path: Path, terms: Mapping[str, str] | None) -> None:
     """Another directory may have taken over the backup, and have newer writes."""
-    url = _path(terms, "tasks.backup.url", "")
-    if not url or BACKUP not in read_protections(path):
+    if terms is None or BACKUP not in read_protections(path):
         return
     anyway = f"To copy it as it is, first run: {forget_command(path, [BACKUP])}"
+    url = _path(terms, "tasks.backup.url", "")
+    if not url:
+        retry = "If that is a directory, open the store once with its backup_url, and try again"
+        raise RestoreError(
+            f"{path} cannot be compared with its backup, whose URL it does not record. {retry}. {anyway}"
+        )
     try:
         is_behind = is_behind_backup(path, url)
     except (ArchiveError, StartupError) as error:
@@ -219,12 +225,12 @@ def _toml(value: Any) -> str:
     return str(tomlkit.item(value).as_string())
 
 
-def _terms(path: Path) -> Mapping[str, str]:
+def _terms(path: Path) -> Mapping[str, str] | None:
     """Read the settings of the store's last host. Only a store that was shared has them."""
     with suppress(OSError, StartupError):
         if path.is_dir() and (terms := RunDirectory(path).read_terms()):
             return terms.settings
-    return {}
+    return None
 
 
 def _path(terms: Mapping[str, str], name: str, placeholder: str) -> str:

@@ -19,7 +19,7 @@ from trimaran import ConfigError, open_node_blocking, open_store_blocking
 from trimaran.hooks.loader import Plugins
 from trimaran.recipes import save_snapshot_blocking
 from trimaran.runtime.storage.stores import open_directory
-from trimaran_cli.deployment import seeding
+from trimaran_cli.deployment import omissions, seeding
 from trimaran_cli.deployment.existing import MemberFolder
 from trimaran_settings.keywords import resolve
 
@@ -117,12 +117,24 @@ def test_directory_that_is_behind_its_backup_is_refused():
         with open_store_blocking(name, open_timeout_s=200, backup_url="far", backup_restore=True) as store:
             store.increment("runs")
     assert "is behind its backup" in refusal("old")
+    with pytest.raises(ConfigError):
+        open_store_blocking("old", open_timeout_s=200)
+    assert "its backup" in refusal("old")
+    cli("get", "runs", "--endpoints", "./new")
     init("new")
     shutil.rmtree("prod")
     shutil.rmtree("far")
     assert "cannot be compared with its backup" in refusal("new")
     cli("forget", "new", "backup_url")
     init("new")
+
+
+def test_store_whose_backups_url_is_recorded_as_a_hash_is_refused(monkeypatch):
+    closed_store(backup_url="far")
+    monkeypatch.setattr(omissions, "_terms", lambda _path: {"tasks.backup.url": "5e88"})  # as for S3
+    assert "cannot be compared with its backup" in refusal("old/data")
+    cli("forget", "old/data", "backup_url")
+    init("old/data")
 
 
 def test_missing_protections_are_refused_and_the_printed_flags_carry_them_over():

@@ -1,10 +1,12 @@
 """Short commands run without an event loop, and start again with the whole client only if that is safe."""
 
 import errno
+import os
 import socket
 import ssl
 import subprocess
 import sys
+from functools import partial
 from types import SimpleNamespace
 
 import pytest
@@ -125,11 +127,8 @@ def test_write_whose_response_is_lost_is_not_sent_again(member, restarts, monkey
 
 
 def test_network_error_after_sending_says_that_the_write_may_have_been_applied(member, monkeypatch):
-    def unreachable(*_arguments):
-        raise OSError(errno.EHOSTUNREACH, "No route to host")
-
     def cut_off(connection, *arguments):
-        monkeypatch.setattr(type(connection.socket), "recv", unreachable)
+        monkeypatch.setattr(type(connection.socket), "recv", staticmethod(partial(os.read, -1)))
         return call(connection, *arguments)
 
     call = ThreadConnection.call
@@ -138,6 +137,7 @@ def test_network_error_after_sending_says_that_the_write_may_have_been_applied(m
     status, _, shown = ctl.trimaran(member, "put", "cut off", "1")
     assert status == 1
     assert "the request may have been applied" in shown
+    assert os.strerror(errno.EBADF) in shown
 
 
 def test_write_that_was_refused_for_now_is_repeated(member, restarts, monkeypatch):
