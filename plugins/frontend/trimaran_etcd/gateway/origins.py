@@ -19,8 +19,7 @@ class Origins:
     """`listed` are the origins in --cors. `names` are the member's host names, in lower case."""
 
     def __init__(self, listed: Iterable[str] = (), names: Iterable[str] = ()) -> None:
-        # Browsers send an origin in lower case, and without a path.
-        self.listed = frozenset(origin.lower().removesuffix("/") for origin in listed)
+        self.listed = frozenset(map(_as_sent, listed))
         self._names = frozenset(names)
 
     def refusal(self, headers: Mapping[str, str], host: str) -> str:
@@ -41,6 +40,12 @@ class Origins:
         name = host_name(origin)
         is_local = name == "localhost" or name.endswith(".localhost")  # RFC 6761 6.3
         return not (is_local or name in self._names or _is_address(name))
+
+
+def _as_sent(origin: str) -> str:
+    """Browsers send an origin in lower case, without a path, and without its scheme's default port."""
+    origin = origin.lower().removesuffix("/")
+    return origin.removesuffix(":443" if origin.startswith("https://") else ":80")
 
 
 def is_own(headers: Mapping[str, str], host: str) -> bool:

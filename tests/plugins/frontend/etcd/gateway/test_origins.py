@@ -115,3 +115,8 @@ def test_a_page_without_tls_needs_an_advertised_or_whitelisted_name(member, name
 def test_a_refused_console_gets_its_scripts(member):
     """Browsers send Origin for a module script. Without it, the console could not show why its calls fail."""
     assert ask(member, "/console/api.js", Host="page.example", Origin="http://page.example").status == 200
+
+
+def test_listed_origin_may_have_its_default_port():
+    listed = Origins(["https://a.example:443", "http://b.example:80/", "https://c.example:80"]).listed
+    assert listed == {"https://a.example", "http://b.example", "https://c.example:80"}
