@@ -1,4 +1,4 @@
-# Builds the distributions and runs the README's tests. It publishes nothing.
+# Runs .ci/run, builds and checks the distributions, and runs the README's tests on other systems. It publishes nothing.
 name: build
 
 on:
@@ -16,6 +16,24 @@ defaults:
     shell: bash
 
 jobs:
+  # The linter, the type checker and the tests of a landing. The script installs Debian's packages, as root.
+  landing:
+    runs-on: ubuntu-latest
+    container:
+      image: python:3.11-bookworm
+      options: --init
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          fetch-depth: 0 # the tests of upgrades install the previous release
+      - run: git config --global --add safe.directory '*'
+      - run: apt-get update -qq && apt-get install -y -qq nodejs npm iproute2 systemd
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      - run: .ci/run
+
   wheels:
     strategy:
       fail-fast: false
@@ -51,6 +69,20 @@ jobs:
           name: sdist-and-windows-wheel
           path: dist
           if-no-files-found: error
+
+  distributions:
+    needs: [wheels, sdist-and-windows-wheel]
+    runs-on: ubuntu-latest
+    steps:
+      - uses: actions/download-artifact@v6
+        with:
+          path: dist
+          merge-multiple: true
+      - run: pipx run twine check --strict dist/*
+      - uses: actions/upload-artifact@v6
+        with:
+          name: distributions
+          path: dist
 
   tests:
     strategy:

@@ -40,6 +40,8 @@ def _imports(source: Path) -> Iterator[str]:
 
 # mypyc puts the code of all compiled modules into one library.
 hiddenimports = [file.name.partition(".")[0] for file in files("trimaran") or () if "__mypyc." in file.name]
+# trio uses attrs, which imports some of its own modules lazily.
+hiddenimports += [*_modules("attr"), *_modules("attrs")]
 datas = []
 for _, _name, _is_package in iter_modules():
     if _is_package and _name.partition("_")[0] == "trimaran" and _name not in _OMITTED:
