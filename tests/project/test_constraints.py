@@ -27,7 +27,7 @@ def test_each_requirement_has_a_fixed_version_that_satisfies_it():
     wanted = [each for each in (*requirements(), *requirements("test")) if not each.marker or each.marker.evaluate()]
     assert len(wanted) > 20
     unmet = [str(each) for each in wanted if versions.get(canonicalize_name(each.name), "0") not in each.specifier]
-    assert unmet == [], "renew the constraints, as CONTRIBUTING.md describes"
+    assert unmet == [], "renew the constraints, as docs/contributing/checks.md describes"
 
 
 def test_readme_installs_the_tests_with_them_but_not_trimaran_itself():

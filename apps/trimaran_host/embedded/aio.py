@@ -1,6 +1,6 @@
 """A node for asyncio programs: it runs in its own thread, and the same client is used from the asyncio loop.
 
-Does not use trio: ../threads/ owns the thread and its loop. Cancelling an asyncio task cancels its call in the node's
+Does not use trio: trimaran_client/threads/ owns the thread and its loop. Cancelling an asyncio task cancels its call in the node's
 thread.
 """
 

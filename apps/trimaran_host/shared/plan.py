@@ -112,7 +112,7 @@ def _check_directory(keywords: Mapping[str, Any]) -> None:
     if _POSTGRESQL.match(text):
         raise trimaran.ConfigError(
             'a PostgreSQL URL is not a location: pass a file such as member.toml, with order = "postgresql" and this URL '
-            "as its dsn (docs/quickstart.md#move-to-postgresql)"
+            "as its dsn (docs/growing.md#move-to-postgresql)"
         )
     if mistake := path_mistake(text):
         raise trimaran.ConfigError(f"invalid directory for the store: {mistake}")

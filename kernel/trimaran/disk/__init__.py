@@ -1,1 +1,1 @@
-"""The data directory and durable file writes. Storage plugins may use both modules."""
+"""The data directory and durable file writes."""

@@ -417,11 +417,14 @@ async def opened_stores(config: NodeConfig, plugins: Plugins, log: Logger) -> As
     warn_if_replaced(config.data_dir, log)
     stores = open_stores(config, plugins, log, to_serve=True)
     # Without a store on disk, as over a shared log, the directory may still have a host's locks and settings.
-    guard = CleanerGuard(config.data_dir)
+    # A state cache there takes an exclusive lock, which protects it as well.
+    is_cache = config.state_cache_dir is not None and config.state_cache_dir.resolve() == config.data_dir.resolve()
+    guard = None if is_cache else CleanerGuard(config.data_dir)
     try:
         yield stores
     finally:
-        guard.close()
+        if guard is not None:
+            guard.close()
         with trio.CancelScope(shield=True):
             await stores.close()
 

@@ -6,6 +6,25 @@ read. Which events a watcher gets, and in which order, is decided by the hub (mv
 Invariants: a watch is announced before its first event; after a progress response at revision R no event at or below R
 follows on the stream; a stream that is not read uses no memory beyond its send buffer.
 Source: etcd server/etcdserver/api/v3rpc/watch.go and server/storage/mvcc/watcher.go (behaviour).
+
+Walk-through: a watch.
+
+1. Create. The frontend starts the Watch method, which returns the stream's handler
+   (`trimaran_server/pipeline/watches.py`). Each create request goes through the same stages as a call, and the service
+   (`trimaran_server/services/watch.py`) calls `WatchHub.add` (`mvcc/watch.py`). A watcher is a key range and the next
+   revision that it needs. Nothing is written to the log.
+2. Catch up. A watcher that starts in the past is *unsynced*. After each turn, `Member.background` (`member/member.py`)
+   lets `WatchHub.catch_up` (`mvcc/watch.py`) send it a bounded slice of history, until it has reached the current
+   revision. If that history is compacted, the watch is cancelled. Reading starts at the oldest watcher and picks up the
+   others on the way, so they share one pass (`mvcc/unsynced.py`).
+3. Follow. After entries are applied, `WatchHub.publish` (`mvcc/watch.py`) finds the *synced* watchers of the changed
+   keys (`mvcc/matching.py`). Each event is encoded once and shared by all watchers of a range. All events of a revision
+   travel together.
+4. Pause. When `Call.send` (`api/call.py`) reports a full buffer, the stream's watchers are paused, and nothing more is
+   buffered for them. When the client reads again, they return to step 2. A progress notification waits until every
+   watch of the stream has reached its revision.
+5. Check again. When permissions change, `WatchGuard` (`trimaran_server/pipeline/watch_guard.py`) authorizes the open
+   watches again before they get another event.
 """
 
 from __future__ import annotations

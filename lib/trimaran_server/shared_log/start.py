@@ -262,7 +262,7 @@ def _create(shared: SharedLog, config: NodeConfig, log: Logger) -> None:
         if is_used(config.data_dir):
             raise ConfigError(
                 f"no store is created in the shared log, because the data-dir {config.data_dir} has one: copy it with "
-                "`trimaran snapshot restore` (docs/quickstart.md#move-to-postgresql), or choose another data-dir"
+                "`trimaran snapshot restore` (docs/growing.md#move-to-postgresql), or choose another data-dir"
             )
         if config.before_creation is not None:
             config.before_creation()

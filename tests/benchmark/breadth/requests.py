@@ -1,6 +1,7 @@
 """Rows for gRPC and JSON. Only the server's CPU time counts, because both sides get the same client."""
 
 import json
+import sys
 import urllib.request
 from functools import partial
 
@@ -8,7 +9,7 @@ from google.protobuf.json_format import MessageToJson
 
 from tests.benchmark import load
 from tests.benchmark.breadth.sides import END, PREFIX, VALUE_BYTES, Row
-from trimaran import Put
+from trimaran import Get, Put
 from trimaran.api import messages as pb
 
 REQUESTS = 5_000
@@ -120,6 +121,16 @@ def _logins(side):
             auth.authenticate("root", "a password")
 
 
+def _revert(side):
+    """Undo the delete of all keys. etcd has no such command, so both sides get trimaran's."""
+    before = side.client.request(Get("hot")).revision - 1
+    command = [sys.executable, "-m", "trimaran", "--endpoints", side.server.url, "--command-timeout=5m"]
+    with side.timed():
+        side.run(*command, "revert", PREFIX, "--prefix", f"--to-rev={before}", "--yes")
+        side.settle()
+    assert side.client.get_prefix(PREFIX, count_only=True).count == len(side.keys)
+
+
 def _compact(client):
     client.compact(client.put("hot", b"").revision, physical=True)
 
@@ -150,5 +161,6 @@ LAST_ROWS = [
     Row("compaction", "gRPC", partial(_with_its_aftermath, _compact), repeatable=False),
     Row("defragmentation", "gRPC", partial(_maintenance, lambda client: client.maintenance.defragment())),
     Row("delete all keys", "gRPC", partial(_with_its_aftermath, lambda client: client.delete_prefix(PREFIX)), False),
+    Row("`revert` of a delete of all keys", "gRPC", _revert, repeatable=False),
     Row("login", "gRPC", _logins, repeatable=False, sized=False),
 ]

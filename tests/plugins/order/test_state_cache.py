@@ -115,6 +115,11 @@ def test_a_cache_keeps_its_index_from_a_stop_to_the_next_start(site, monkeypatch
     assert ("index_loaded" in site.events, site.loads) == (True, 0)
 
 
+def test_cache_may_be_in_the_data_directory_itself(site):
+    site.run({"a": b"1"})
+    assert site.run(data_dir=site.cache) == {b"a": b"1"}
+
+
 @pytest.mark.parametrize("storage", ["sqlite", "lmdb"])
 def test_a_restarted_member_fetches_what_it_missed_and_no_snapshot(site, storage):
     site.run({"a": b"1", "b": b"1"}, storage=storage)

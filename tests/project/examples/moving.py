@@ -1,4 +1,4 @@
-"""A shop's folder, in which an ordinary user follows the two endings of docs/quickstart.md."""
+"""A shop's folder, in which an ordinary user follows the two endings of docs/growing.md."""
 
 import os
 import re

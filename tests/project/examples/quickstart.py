@@ -1,4 +1,4 @@
-"""The commands of docs/quickstart.md, and ways to observe its service."""
+"""The commands of docs/quickstart.md and docs/growing.md, and ways to observe its service."""
 
 import json
 import re
@@ -11,11 +11,12 @@ import httpx
 from tests.apps.host.shared.hosts import until
 from tests.servers import REPOSITORY, child_environment, free_port
 
-EXAMPLES, PAGE = REPOSITORY / "docs/examples", (REPOSITORY / "docs/quickstart.md").read_text()
-SERVE, USE, RESTORE, TO_POSTGRESQL, ON_POSTGRESQL, TO_CLUSTER, RUN_CLUSTER, ON_CLUSTER = (
+EXAMPLES = REPOSITORY / "docs/examples"
+PAGE = (REPOSITORY / "docs/quickstart.md").read_text() + (REPOSITORY / "docs/growing.md").read_text()
+SERVE, USE, RESTORE, TO_POSTGRESQL, ON_POSTGRESQL, TO_CLUSTER, RUN_CLUSTER, ON_CLUSTER, MOVE_BACK = (
     each.strip() for each in re.findall(r"```sh\n(.*?)```", PAGE, re.DOTALL)
 )
-[MEMBER_FILE] = re.findall(r"```toml\n(.*?)```", PAGE, re.DOTALL)
+[MEMBER_FILE] = re.findall(r"```toml\n(.*?)```", (REPOSITORY / "docs/postgresql.md").read_text(), re.DOTALL)
 #: For members inside the workers, which the page only links to.
 GROW = "trimaran cluster init prod --from ./data"
 DJANGO_TEST = re.search("`(python -m django .*?)`", PAGE)[1]

@@ -23,11 +23,6 @@ EXAMPLES = {
         "reloaded [('greeting', 'good day'), ('port', 9090)]",
         "reloaded [('port', 9090)]",
     ],
-    "leader_election.py": [
-        *[f"leader number {n} wrote: True" for n in (1, 2, 3)],
-        "the first leader, long after: False",
-        "3 workers have led, 3 jobs were written",
-    ],
     "inventory.py": [
         "12 orders of 2 lamps, 8 refused, 1 left",
         "the same order sent twice takes once: 4 left, then 4",

@@ -1,4 +1,4 @@
-"""Both shops take both endings of docs/quickstart.md unchanged. Neither their Unix user nor the cluster's is root."""
+"""Both shops take both endings of docs/growing.md unchanged. Neither their Unix user nor the cluster's is root."""
 
 import os
 import signal
@@ -15,6 +15,7 @@ from tests.apps.host.shared.hosts import has_host, replace_host, until
 from tests.project.examples.moving import check_output, empty_database, site, to_cluster, variables_of
 from tests.project.examples.quickstart import (
     EXAMPLES,
+    MOVE_BACK,
     ON_CLUSTER,
     ON_POSTGRESQL,
     SERVERS,
@@ -95,7 +96,10 @@ def test_shop_moves_to_postgresql_and_survives_a_killed_member(shop, postgres):
             accepted = orders_around(lambda: replace_host(shop.folder / "member"), [first, ready(second)])
             wait_until_shipped(second, EARLIER | accepted)
             assert "1000000" in shop.run("trimaran --endpoints ./member get flags")
+            shop.run("trimaran --endpoints ./member put newest written-after-the-move")
     assert "current" in shop.run(f"trimaran backup status {variables['BACKUP_URL']}")
+    shop.run(MOVE_BACK)
+    assert "written-after-the-move" in shop.run("trimaran --endpoints ./data get newest")
 
 
 def test_shop_moves_to_a_cluster_and_survives_a_killed_leader(shop):

@@ -1,4 +1,4 @@
-"""A step or a flag that is skipped in an ending of docs/quickstart.md is reported, and loses nothing."""
+"""A step or a flag that is skipped in an ending of docs/growing.md is reported, and loses nothing."""
 
 import pytest
 

@@ -14,6 +14,7 @@ from tests.system.drills.world import World, steps
 SELF_CONTAINED = [
     *("first-steps", "concepts", "tutorial", "client", "watches", "locks", "work-queues", "periodic-jobs", "recipes"),
     *("errors", "flask", "testing", "embedding", "auth", "encryption", "peer-transports", "tuning", "installing"),
+    *("elections", "containers"),
     *("plugins/first-plugin", "plugins/admission", "plugins/tasks"),
 ]
 #: These use the cluster that the README starts.

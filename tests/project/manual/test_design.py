@@ -1,4 +1,4 @@
-"""docs/design.md names files, functions and tests that exist, and lists every use of frames, the collector and ctypes."""
+"""The design page and the walk-throughs in headers name what exists, as does the complete table of uses of frames."""
 
 from __future__ import annotations
 
@@ -15,8 +15,9 @@ from tests.build import PACKAGES, source_files
 from tests.servers import REPOSITORY
 
 PAGE = (REPOSITORY / "docs" / "design.md").read_text(encoding="utf-8")
-MECHANISMS = "Frames, the garbage collector and ctypes"
-SECTIONS = ["Walk-throughs", "State machines", "Where other mechanisms are", MECHANISMS]
+FRAMES = (REPOSITORY / "docs/contributing/frames.md").read_text(encoding="utf-8")
+SECTIONS = ["Walk-throughs", "State machines", "Where other mechanisms are"]
+HEADERS = re.findall(r"(?m)^\| [^|]+ \| `(\S+)` \|$", PAGE.partition("| walk-through |")[2].partition("\n\n")[0])
 
 #: Code spans that look like Python names, but are keywords, settings, files, or names from the API.
 NOT_DEFINITIONS = {
@@ -42,21 +43,24 @@ def section(title: str) -> str:
 
 def passages(text: str) -> list[str]:
     """Split the text into paragraphs, numbered steps and table rows."""
-    return re.split(r"\n\n|\n(?=\d+\. |\|)", text)
+    return re.split(r"\n\n|\n(?=\d+\. |\||- )", text)
 
 
 def code_spans(text: str) -> list[str]:
     return re.findall(r"`([^`]+)`", text)
 
 
-def files_in(text: str) -> list[Path]:
-    return [source_file(span) for span in code_spans(text) if span.endswith(".py")]
+def files_in(text: str, folder: Path = REPOSITORY) -> list[Path]:
+    return [source_file(span, folder) for span in code_spans(text) if span.endswith(".py")]
 
 
-def source_file(name: str) -> Path:
+def source_file(name: str, folder: Path = REPOSITORY) -> Path:
+    """A header names the files of its own `folder` without a path."""
+    if (folder / name).exists():
+        return folder / name
     package = name.partition("/")[0]
     path = PACKAGES[package].parent / name if package in PACKAGES else PACKAGES["trimaran"] / name
-    assert path.exists(), f"docs/design.md names {name}, which does not exist"
+    assert path.exists(), f"{name} does not exist"
     return path
 
 
@@ -94,16 +98,27 @@ def special_uses(source: str) -> Iterator[str]:
 
 
 def mechanism_rows() -> list[list[str]]:
-    return [line.strip("| ").split(" | ") for line in section(MECHANISMS).splitlines() if line.startswith("| `")]
+    return [line.strip("| ").split(" | ") for line in FRAMES.splitlines() if line.startswith("| `")]
 
 
-@pytest.mark.parametrize("title", SECTIONS)
-def test_named_functions_and_classes_are_defined_in_the_files_named_with_them(title: str) -> None:
+@pytest.mark.parametrize("text", [*map(section, SECTIONS), FRAMES], ids=[*SECTIONS, "frames"])
+def test_named_functions_and_classes_are_defined_in_the_files_named_with_them(text: str) -> None:
+    check_names(text, REPOSITORY)
+
+
+def test_walk_throughs_in_headers_name_what_exists() -> None:
+    assert HEADERS
+    for path in map(source_file, HEADERS):
+        header = ast.get_docstring(ast.parse(path.read_text(encoding="utf-8")))
+        check_names(header.partition("Walk-through: ")[2], path.parent)
+
+
+def check_names(text: str, folder: Path) -> None:
     """Each step, paragraph or row must give the file of every name in it, so that a reader need not search."""
-    assert files_in(section(title))
+    assert files_in(text, folder)
     missing = []
-    for passage in passages(section(title)):
-        known = NOT_DEFINITIONS.union(*map(definitions, files_in(passage)))
+    for passage in passages(text):
+        known = NOT_DEFINITIONS.union(*map(definitions, files_in(passage, folder)))
         names = [span for span in code_spans(passage) if re.fullmatch(r"(?!test_)\w+(\.(?!py$)\w+)?", span)]
         missing += [f"{name} in: {passage[:60]}" for name in names if name not in known]
     assert missing == []

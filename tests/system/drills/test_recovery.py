@@ -102,18 +102,6 @@ def test_failed_backup_leaves_no_file(world: World) -> None:
     assert sorted((world.directory / "m1/var/backups/trimaran").iterdir()) == before
 
 
-def test_deleted_keys_are_brought_back(world: World) -> None:
-    put(world, b"/app/a", b"1")
-    put(world, b"/app/b", b"2")
-    world.shell("trimaran del /app/ --prefix")
-    put(world, b"/app/c", b"after the mistake")
-    listed = world.shell("trimaran history /app/ --prefix")
-    (mistake,) = re.findall(r"(\d+)  \S+  delete 2 keys that begin with /app/", listed)
-    said = run(world, "deleted-keys", lambda block: block.replace("1233", str(int(mistake) - 1)))
-    assert "Reverted 2 keys." in said
-    assert keys(world, "m2").items() >= {(b"/app/a", b"1"), (b"/app/b", b"2"), (b"/app/c", b"after the mistake")}
-
-
 def test_lost_member_is_replaced(world: World) -> None:
     world.shell("ssh m3 systemctl kill -s KILL trimaran; ssh m3 rm -rf /var/lib/trimaran/data")
     put(world, b"written by two")

@@ -1,4 +1,4 @@
-"""Long work on the state store, which runs on another thread and calls back. runtime.stores.StoreWork implements it."""
+"""Long work on the state store, which runs on another thread and calls back. See runtime/storage/stores.py."""
 
 from __future__ import annotations
 
