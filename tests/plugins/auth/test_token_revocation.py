@@ -2,10 +2,12 @@
 
 import pytest
 
+from tests.kernel.member.auth_fakes import FakePort
 from tests.kernel.member.guarded_cluster import PUT, GuardedCluster, local_tokens
+from tests.kernel.member.plain import serve
 from trimaran.api import errors
 from trimaran.api import messages as pb
-from trimaran.member.access.callers import REVOKED_MAX, token_digest
+from trimaran.member.access.revocations import REVOKED_MAX, token_digest
 from trimaran.member.parts.peer_rpc_codec import PeerMethod, PeerRpc
 from trimaran_server.services.auth.token_revocation import PAUSE_S_MAX, RESEND_S, REVOKE_PATH
 
@@ -23,6 +25,10 @@ def ask(guarded, peer, token, path=PUT):
     call = guarded.start(peer, path, request, token)
     guarded.cluster.finish([call])
     return call
+
+
+def is_revocation(message):
+    return isinstance(message, PeerRpc) and message.method is PeerMethod.TOKENS_REVOKED
 
 
 def statuses(guarded, token):
@@ -44,9 +50,7 @@ def test_only_that_token_and_its_watches_end(guarded):
 def test_member_that_has_missed_it_is_named_and_told_later(guarded):
     cluster = guarded.cluster
     here, deaf = cluster.followers
-    cluster.lost = lambda _sender, to, message: (
-        to == deaf.id and isinstance(message, PeerRpc) and message.method is PeerMethod.TOKENS_REVOKED
-    )
+    cluster.lost = lambda _sender, to, message: to == deaf.id and is_revocation(message)
     assert ask(guarded, here, "u", REVOKE_PATH).answer.unconfirmed == [deaf.id]
     cluster.run(3 * RESEND_S)
     assert [ask(guarded, peer, "u").status for peer in (deaf, here)] == [OK, INVALID]
@@ -59,7 +63,7 @@ def test_revocations_are_repeated_rarely_except_on_a_new_link(guarded):
     def sent_within(seconds):
         cluster.carried.clear()
         cluster.run(seconds)
-        return any(isinstance(each, PeerRpc) and each.method is PeerMethod.TOKENS_REVOKED for each in cluster.carried)
+        return any(map(is_revocation, cluster.carried))
 
     cluster = guarded.cluster
     here, restarted = cluster.followers
@@ -98,3 +102,58 @@ def test_many_logouts_revive_no_token_and_end_only_that_users_others(guarded):
     cluster.run(2 * RESEND_S)
     recent = token_digest(f"u{REVOKED_MAX - 100}").encode()
     assert any(isinstance(each, PeerRpc) and recent in each.body for each in cluster.carried)
+
+
+def log_out_often(guarded, peer, numbers):
+    for number in numbers:
+        guarded.ports[peer.id].given[f"u{number}"] = ("u", 1)
+        call = guarded.start(peer, REVOKE_PATH, pb.RevokeTokenRequest(), f"u{number}")
+    guarded.cluster.finish([call])
+
+
+@pytest.mark.parametrize("known", [10, REVOKED_MAX - 1])
+def test_member_that_has_missed_more_than_the_others_remember_keeps_no_token(guarded, known):
+    cluster = guarded.cluster
+    here, deaf = cluster.followers
+    log_out_often(guarded, here, range(known))
+    cluster.lost = lambda sender, to, message: is_revocation(message) and deaf.id in (sender, to)
+    ask(guarded, here, "u", REVOKE_PATH)
+    log_out_often(guarded, here, range(known, 2 * REVOKED_MAX))
+    assert ask(guarded, deaf, "u").status == OK
+    cluster.lost = lambda *_: False
+    cluster.run(3 * PAUSE_S_MAX)
+    assert statuses(guarded, "u") == [INVALID] * 3
+    for port in guarded.ports.values():
+        port.given |= {"new": ("u", 1), f"u{2 * REVOKED_MAX - 1}": ("u", 1)}
+    cluster.run(3 * PAUSE_S_MAX)
+    assert statuses(guarded, f"u{2 * REVOKED_MAX - 1}") == [INVALID] * 3, "old revocations have displaced a new one"
+    assert statuses(guarded, "new") == [OK] * 3, "the members keep logging the user out"
+
+
+def test_cancelled_call_still_reaches_every_member(guarded):
+    cluster = guarded.cluster
+    here, deaf = cluster.followers
+    cluster.lost = lambda _sender, to, message: to == deaf.id and is_revocation(message)
+    call = guarded.start(here, REVOKE_PATH, pb.RevokeTokenRequest(), "u")
+    cluster.settle()
+    assert call.status is None
+    call.cancel()
+    cluster.lost = lambda *_: False
+    cluster.run(8 * RESEND_S)
+    assert statuses(guarded, "u") == [INVALID] * 3
+
+
+def test_learner_takes_a_logout_and_learns_of_others(guarded):
+    cluster = guarded.cluster
+    cluster.run(6.0)  # until it counts as healthy
+    request = pb.MemberAddRequest(peerURLs=["http://learner:2380"], isLearner=True)
+    adding = guarded.start(cluster.leader, "/etcdserverpb.Cluster/MemberAdd", request, "root")
+    cluster.finish([adding])
+    learner = cluster.join("learner", adding.answer.member.ID)
+    given = {"u": ("u", 1), "other": ("u", 1)}
+    serve(learner, auth=FakePort(tokens_local=True, given=dict(given)))
+    guarded.ports[cluster.leader.id].given |= given
+    for peer, token in ((learner, "u"), (cluster.leader, "other")):
+        answer = ask(guarded, peer, token, REVOKE_PATH).answer
+        assert not answer.unconfirmed
+        assert [ask(guarded, each, token, REVOKE_PATH).status for each in cluster.alive] == [INVALID] * 4

@@ -1,4 +1,4 @@
-"""Over PostgreSQL, a member that has not applied a new user yet waits, instead of refusing that user's token."""
+"""Over PostgreSQL, members share logins and logouts, and one that has not applied a new user yet waits for that."""
 
 import pytest
 import trio
@@ -12,11 +12,13 @@ from trimaran.api.errors import InvalidAuthToken
 from trimaran.client import open_node
 from trimaran_can_i import PATH as CAN_I
 from trimaran_server.services.auth import token_lookup
+from trimaran_server.services.auth.token_revocation import REVOKE_PATH
 
 RANGE = "/etcdserverpb.KV/Range"
 REQUESTS = {
     RANGE: pb.RangeRequest(key=b"k", serializable=True),
     CAN_I: ParseDict({"verb": "admin"}, Struct()),
+    REVOKE_PATH: pb.RevokeTokenRequest(),
 }
 
 
@@ -53,7 +55,7 @@ def test_lagging_member_accepts_the_token_of_a_new_user(postgres, tmp_path, monk
                 await add_user(ahead, "new")
                 token = await ahead.auth.authenticate("new", "password")
                 assert member.machine.auth.user("new") is None
-                calls = {path: ask(behind, path, token) for path in REQUESTS}
+                calls = {path: ask(behind, path, token) for path in (RANGE, CAN_I)}
                 assert all(call.status is None for call in calls.values())
             await behind.put("k", b"v")
             for call in calls.values():
@@ -70,5 +72,27 @@ def test_lagging_member_accepts_the_token_of_a_new_user(postgres, tmp_path, monk
                 assert {each.status for each in strangers} == {(InvalidAuthToken.code, InvalidAuthToken.text)}
                 assert call.status == (0, "")
                 assert Struct.FromString(call.sent[0]) == verdict
+
+    trio.run(main)
+
+
+def test_logout_reaches_the_other_members(postgres):
+    options = {"order.postgresql": {"dsn": postgres.dsn(), "schema": "logout"}}
+    settings = {"order": "postgresql", "plugin_options": options, "log": QUIET}
+
+    async def finished(node, path, token):
+        call = ask(node, path, token)
+        await call.over.wait()
+        return call
+
+    async def main():
+        async with open_node(name="here", **settings) as here, open_node(name="there", **settings) as there:
+            await add_user(here, "root")
+            await there.auth.enable()
+            token = await here.auth.authenticate("root", "password")
+            assert (await finished(there, RANGE, token)).status == (0, "")
+            call = await finished(here, REVOKE_PATH, token)
+            assert not pb.RevokeTokenResponse.FromString(call.sent[0]).unconfirmed
+            assert (await finished(there, RANGE, token)).status == (InvalidAuthToken.code, InvalidAuthToken.text)
 
     trio.run(main)

@@ -27,7 +27,7 @@ from trimaran.api.messages import (
     WatchRequest,
 )
 from trimaran.member import member
-from trimaran.member.access.callers import REVOKED_MAX
+from trimaran.member.access.revocations import REVOKED_MAX
 from trimaran.member.base import config
 from trimaran.member.base.quota import FairQuota, Semaphore
 from trimaran.member.base.steps import run

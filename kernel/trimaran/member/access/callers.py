@@ -6,15 +6,14 @@ Source: etcd server/auth/store.go, AuthInfoFromCtx (behaviour).
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
-from hashlib import sha256
 from typing import Final, Protocol
 
 from trimaran.api.call import AsTask, Call, InProcess
 from trimaran.api.errors import ApiError, AuthOldRevision, InvalidAuthToken, PermissionDenied
 from trimaran.api.policy import TASK_PREFIX, Principal
 from trimaran.member.access.auth_port import AuthPort
+from trimaran.member.access.revocations import Revocation, Revocations
 from trimaran.member.member import Member
 from trimaran.state.auth import MEMBER, NAME_BYTES_MAX, NOBODY, Who
 
@@ -23,8 +22,6 @@ TOKEN_FIELDS: Final = ("token", "authorization")
 _BEARER: Final = "bearer "
 #: A connection's token is verified once per this interval. So it may be accepted this long after its expiry.
 TOKENS_KEPT_S: Final = 0.05
-#: How many revoked tokens a member remembers.
-REVOKED_MAX: Final = 1_024
 _NO_GROUPS: Final[frozenset[str]] = frozenset()
 
 
@@ -50,7 +47,7 @@ class CallerResolver:
     voided_at: the auth revision at which all tokens were invalidated.
     generation: increases whenever users, roles or an authorizer's rules change.
     voided_generation: the last generation before all tokens were invalidated.
-    revoked: the user of each revoked token, by its digest, oldest first. The token plugin may still know the token.
+    revoked: the tokens that were revoked, which the token plugin may still know.
     """
 
     def __init__(self, member: Member, port: AuthPort, monotonic: Callable[[], float]) -> None:
@@ -58,7 +55,7 @@ class CallerResolver:
         self.voided_at = 0
         self.generation = 0
         self.voided_generation = -1
-        self.revoked: dict[str, str] = {}
+        self.revoked = Revocations()
         self._member = member
         self._monotonic = monotonic
         self._guarded: dict[Guarded, None] = {}
@@ -181,25 +178,13 @@ class CallerResolver:
         self._check_again()
 
     def is_revoked(self, token: str) -> bool:
-        return bool(self.revoked) and token_digest(token) in self.revoked
+        return self.revoked.has(token)
 
-    def revoke(self, revoked: Mapping[str, str]) -> None:
-        """Refuse the tokens with these digests from now on. The values are their users."""
-        while self.revoked and len(self.revoked.keys() | revoked.keys()) > REVOKED_MAX:
-            self._forget_busiest_user()
-        self.revoked.update(revoked)
+    def revoke(self, revoked: Mapping[str, Revocation]) -> None:
+        """Refuse the tokens with these digests from now on."""
+        for user in self.revoked.add(revoked):
+            self.port.forget(user)
         self._check_again()
-
-    def _forget_busiest_user(self) -> None:
-        """Make room at the cost of the user with the most logouts, whose other clients must then log in again.
-
-        The newer half of its revocations stays, for a member that has missed them.
-        """
-        busiest = Counter(self.revoked.values()).most_common(1)[0][0]
-        self.port.forget(busiest)
-        digests = [digest for digest, user in self.revoked.items() if user == busiest]
-        for digest in digests[: (len(digests) + 1) // 2]:
-            del self.revoked[digest]
 
     def _check_again(self) -> None:
         self._verified.clear()
@@ -211,10 +196,6 @@ class CallerResolver:
 def token_of(call: Call) -> str:
     """An empty string if it has none."""
     return _token(_token_field(call) or "")
-
-
-def token_digest(token: str) -> str:
-    return sha256(token.encode(errors="replace")).hexdigest()
 
 
 def _token_field(call: Call) -> str | None:

@@ -17,7 +17,8 @@ from typing import Final
 from trimaran.api.errors import ApiError, StatusCode, StatusError
 from trimaran.api.messages import RevokeTokenRequest, RevokeTokenResponse
 from trimaran.member.access.authorization import AccessControl
-from trimaran.member.access.callers import token_digest, token_of
+from trimaran.member.access.callers import token_of
+from trimaran.member.access.revocations import Revocation, token_digest
 from trimaran.member.base.steps import Resume, Steps
 from trimaran.member.parts.peer_rpc_codec import PeerMethod
 from trimaran.member.parts.peer_rpcs import Done
@@ -62,21 +63,21 @@ class TokenRevocation:
         user = callers.token_principal(token, call.peer).name  # raises for an invalid token
         if callers.port.resolve_local(token) is None:
             raise StatusError(StatusCode.FAILED_PRECONDITION, _SIGNED)
-        revoked = {token_digest(token): user}
+        revoked = {token_digest(token): callers.revoked.next_of(user)}
         self._keep(revoked)
         unconfirmed = yield partial(self._announce, revoked)
         reply_now(call, RevokeTokenResponse(unconfirmed=unconfirmed))
 
     def _learn(self, body: bytes, done: Done) -> None:
-        self._keep(json.loads(body))
+        self._keep({digest: Revocation(*fields) for digest, fields in json.loads(body).items()})
         done(b"")
 
-    def _keep(self, revoked: Mapping[str, str]) -> None:
-        if not self._callers.revoked:
+    def _keep(self, revoked: Mapping[str, Revocation]) -> None:
+        if not self._callers.revoked.by_digest:
             self._member.timers.call_after(RESEND_S, self._resend)
         self._callers.revoke(revoked)
 
-    def _announce(self, revoked: Mapping[str, str], resume: Resume) -> None:
+    def _announce(self, revoked: Mapping[str, Revocation], resume: Resume) -> None:
         """`resume` gets the members that have not confirmed it. They are told again, even if the call has ended."""
         member = self._member
 
@@ -96,7 +97,8 @@ class TokenRevocation:
             if schedule.due_at <= member.timers.now:
                 schedule.pause_s = min(2 * schedule.pause_s, PAUSE_S_MAX)
                 schedule.due_at = member.timers.now + schedule.pause_s
-                member.peer_rpcs.call(peer, PeerMethod.TOKENS_REVOKED, _encode(self._callers.revoked), lambda _: None)
+                body = _encode(self._callers.revoked.by_digest)
+                member.peer_rpcs.call(peer, PeerMethod.TOKENS_REVOKED, body, lambda _: None)
         member.timers.call_after(RESEND_S, self._resend)
 
     def _schedule_of(self, peer: int) -> _Schedule:
@@ -104,5 +106,5 @@ class TokenRevocation:
         return known if known is not None and known.linked_since == linked_since else _Schedule(linked_since)
 
 
-def _encode(revoked: Mapping[str, str]) -> bytes:
+def _encode(revoked: Mapping[str, Revocation]) -> bytes:
     return json.dumps(revoked).encode()

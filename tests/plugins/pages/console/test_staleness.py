@@ -302,6 +302,18 @@ def test_double_click_writes_once_and_reports_no_conflict(member, gateway, open_
     assert page.run("window.writes") == 1
 
 
+def test_alarms_of_two_members_can_be_disarmed_at_once(tmp_path, open_page):
+    with running(trimaran(tmp_path, "--storage", "memory", WRITING)) as server:
+        gateway = Gateway(server.url)
+        for member_id in ("1", "2"):
+            gateway.call("maintenance/alarm", action="ACTIVATE", memberID=member_id, alarm="CORRUPT")
+        page = open_page(server.url, "alarms")
+        page.until_text("2 active")
+        page.run("for (const each of document.querySelectorAll('button.danger')) each.click()")
+        page.until_text("No alarms.")
+        assert not gateway.call("maintenance/alarm").get("alarms")
+
+
 def test_revert_that_is_left_says_what_it_has_written(member, gateway, open_page):
     keys = [b"abandoned/%03d" % number for number in range(200)]
     gateway.put_many(dict.fromkeys(keys, b"old"))
