@@ -75,6 +75,7 @@ INSIDERS = {
     "trimaran_tools.check": _FORMATS,
     "trimaran_tools.aging": _FORMATS,
     "trimaran_cli.deployment.closed_store": _FORMATS,
+    "trimaran_cli.deployment.omissions": "reads whether the member is alone",
     "trimaran_tools.fill_log": _FORMATS,
     "trimaran_tools.restore": _FORMATS,
     "trimaran_tools.revision_bump": _FORMATS,

@@ -17,10 +17,12 @@ import tomlkit
 from trimaran.api.gotext import escaped
 from trimaran.failures import StartupError
 from trimaran.node import NodeConfig
+from trimaran.runtime.storage.repair_files import is_clustered
+from trimaran_backup import tenure
 from trimaran_backup.errors import ArchiveError
+from trimaran_backup.returning import Currency, currency_of
 from trimaran_cli.deployment.plan import CONFIG_FILE
 from trimaran_cli.deployment.seeding import Source
-from trimaran_host.shared.restore_check import is_behind_backup
 from trimaran_host.shared.run_directory import RunDirectory
 from trimaran_settings.config_file import CONFIG_DIR
 from trimaran_settings.plugin_files import listed, loader_for
@@ -67,9 +69,8 @@ def require_carried_over(
 
     `config` is that of a new member, and `backup_url` the user's flag. `given` are the keywords of --config-file.
     """
-    recorded = _terms(source.path)
-    _require_current(source.path, recorded)
-    terms = recorded or {}
+    terms = _terms(source.path)
+    _require_current(source, terms)
     if not plaintext and source.is_encrypted():
         require_encrypted(config, loader_for(config), source.path, "add `encrypted` to --wrappers, or pass --plaintext")
     earlier = read_protections(source.path) if source.path.is_dir() else []
@@ -96,19 +97,29 @@ def _refusal(path: Path, refused: list[_Omission]) -> str:
     return "\n".join(map(escaped, lines))
 
 
-def _require_current(path: Path, terms: Mapping[str, str] | None) -> None:
-    """Another directory may have taken over the backup, and have newer writes."""
-    if terms is None or BACKUP not in read_protections(path):
+def _require_current(source: Source, terms: Mapping[str, str]) -> None:
+    """Another directory may have taken over the backup, and have newer writes.
+
+    A member of a cluster gets its data from the others, so its own claim says nothing.
+    """
+    path = source.path
+    if not path.is_dir() or is_clustered(path):
         return
-    anyway = f"To copy it as it is, first run: {forget_command(path, [BACKUP])}"
-    url = _path(terms, "tasks.backup.url", "")
-    if not url:
-        retry = "If that is a directory, open the store once with its backup_url, and try again"
+    recorded = tenure.read_tenure(path)
+    url = recorded.url if recorded else ""
+    if source.record is None and url and recorded and (recorded.claim or recorded.source):  # a server's
+        anyway = f"To copy it as it is, first move {path / tenure.FILE} away"
+    elif source.record is not None and BACKUP in read_protections(path):
+        anyway = f"To copy it as it is, first run: {forget_command(path, [BACKUP])}"
+    else:
+        return
+    if not (url := url or _path(terms, "tasks.backup.url", "")):
+        retry = "Open the store once with its backup_url, and try again"
         raise RestoreError(
             f"{path} cannot be compared with its backup, whose URL it does not record. {retry}. {anyway}"
         )
     try:
-        is_behind = is_behind_backup(path, url)
+        is_behind = currency_of(path, url) is Currency.BEHIND
     except (ArchiveError, StartupError) as error:
         raise RestoreError(f"{path} cannot be compared with its backup ({error}). {anyway}") from error
     if is_behind:
@@ -225,12 +236,12 @@ def _toml(value: Any) -> str:
     return str(tomlkit.item(value).as_string())
 
 
-def _terms(path: Path) -> Mapping[str, str] | None:
+def _terms(path: Path) -> Mapping[str, str]:
     """Read the settings of the store's last host. Only a store that was shared has them."""
     with suppress(OSError, StartupError):
         if path.is_dir() and (terms := RunDirectory(path).read_terms()):
             return terms.settings
-    return None
+    return {}
 
 
 def _path(terms: Mapping[str, str], name: str, placeholder: str) -> str:

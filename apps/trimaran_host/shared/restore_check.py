@@ -11,7 +11,6 @@ archive, and may have another backup URL or none.
 from __future__ import annotations
 
 import os
-from pathlib import Path
 from typing import Final
 
 import anyio
@@ -56,11 +55,6 @@ async def require_current(plan: Plan, running: Terms, facts: Facts) -> None:
         if not ((tenure := read_tenure(plan.data_dir)) and (tenure.claim or tenure.source)):
             raise StoreConflictError(f"{finding}: check the backup with `trimaran backup status`, and try again")
         LOG.warning("%s. If the store is outdated, its next start sets the new writes aside", finding)
-
-
-def is_behind_backup(data_dir: Path, url: str) -> bool:
-    """Never for a member of a cluster. Blocks. Raises ArchiveError, StorageError."""
-    return not is_clustered(data_dir) and currency_of(data_dir, url) is Currency.BEHIND
 
 
 async def _compare(plan: Plan) -> Currency:

@@ -17,7 +17,8 @@ from trimaran.hooks.storage import StorageError
 
 FILE: Final = "trimaran.archive"
 _FOLDER_KEY: Final = "timeline_id"
-_NEW_IN_0_8: Final = {"is_yielding": False, "has_heard_owner": False, "first_pulse": ""}
+#: The fields that the files of earlier releases lack.
+_LATER_FIELDS: Final = {"is_yielding": False, "has_heard_owner": False, "first_pulse": "", "url": ""}
 
 
 class TenureState(StrEnum):
@@ -56,6 +57,7 @@ class Tenure(NamedTuple):
     last for as long as any of its clients remains.
     A copy by hand that `has_heard_owner` has run beside the real store, so only `backup_restore` makes it claim.
     `first_pulse` is the first heartbeat that it saw. Its run may be too short for another, so its next run compares them.
+    `url` is the archive's, with which a command can compare the closed store. It never has credentials.
     """
 
     folder_id: str
@@ -68,12 +70,13 @@ class Tenure(NamedTuple):
     is_yielding: bool = False
     has_heard_owner: bool = False
     first_pulse: str = ""
+    url: str = ""
 
 
 def read_tenure(data_dir: Path) -> Tenure | None:
     """Read the file; None if there is none. Raises StorageError."""
     try:
-        found = {**_NEW_IN_0_8, **json.loads((data_dir / FILE).read_bytes())}
+        found = {**_LATER_FIELDS, **json.loads((data_dir / FILE).read_bytes())}
         found["folder_id"] = found[_FOLDER_KEY]
         if found["state"] == "unclaimed":  # before 0.9, a candidate that accepted writes
             found["state"] = TenureState.CANDIDATE

@@ -19,7 +19,7 @@ from trimaran import ConfigError, open_node_blocking, open_store_blocking
 from trimaran.hooks.loader import Plugins
 from trimaran.recipes import save_snapshot_blocking
 from trimaran.runtime.storage.stores import open_directory
-from trimaran_cli.deployment import omissions, seeding
+from trimaran_cli.deployment import seeding
 from trimaran_cli.deployment.existing import MemberFolder
 from trimaran_settings.keywords import resolve
 
@@ -129,12 +129,38 @@ def test_directory_that_is_behind_its_backup_is_refused():
     init("new")
 
 
-def test_store_whose_backups_url_is_recorded_as_a_hash_is_refused(monkeypatch):
+@pytest.mark.parametrize("is_server", [False, True], ids=["embedded", "server"])
+def test_directory_of_a_node_that_is_behind_its_backup_is_refused(is_server):
+    Path("far").mkdir()
+    for name in ("old", "new"):
+        with open_node_blocking(data_dir=name, backup_url="far", backup_restore=True) as node:
+            node.increment("runs")
+        if is_server:  # it leaves neither
+            Path(name, "trimaran.settings").unlink()
+            Path(name, "trimaran.backup").unlink()
+    output = refusal("old")
+    assert "is behind its backup" in output
+    assert ("trimaran.archive away" in output, "trimaran forget" in output) == (is_server, not is_server)
+    init("new")
+    shutil.rmtree("prod")
+    Path("old/trimaran.archive").unlink() if is_server else cli("forget", "old", "backup_url")
+    init("old")
+
+
+def test_store_that_has_not_recorded_its_backups_url_is_refused_until_it_has_run():
     closed_store(backup_url="far")
-    monkeypatch.setattr(omissions, "_terms", lambda _path: {"tasks.backup.url": "5e88"})  # as for S3
+    file = Path("old/data/trimaran.archive")
+    file.write_text(json.dumps({name: value for name, value in json.loads(file.read_text()).items() if name != "url"}))
     assert "cannot be compared with its backup" in refusal("old/data")
-    cli("forget", "old/data", "backup_url")
+    closed_store(backup_url="far")
     init("old/data")
+
+
+def test_copy_from_a_backup_that_has_never_run_is_not_compared():
+    closed_store(backup_url="far")
+    cli("snapshot", "restore", "far", "--data-dir", "restored")
+    closed_store(backup_url="far")
+    assert "Copied revision 2 " in init("restored")
 
 
 def test_missing_protections_are_refused_and_the_printed_flags_carry_them_over():
