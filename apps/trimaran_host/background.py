@@ -29,7 +29,7 @@ import trimaran
 from trimaran.failures import StartupError, failures_of
 from trimaran.hooks.loader import Plugins
 from trimaran.node import ConfigError, Node, NodeConfig
-from trimaran_backup.launcher import FIRST_SNAPSHOT_S, Launcher
+from trimaran_backup.launcher import LONG_STOP_S, Launcher
 from trimaran_client.file_locks import LockFile
 from trimaran_host.client_log import hide_client_keys
 from trimaran_host.closed_store import guest_settings
@@ -149,7 +149,7 @@ class _Host:
         #: A client closes a connection just before it leaves, and so does a successor before it takes over.
         self._disconnected = threading.Event()
         self._pause_s_max = POLL_S
-        #: Whether its stop waits for the backup's first snapshot. It then holds the lock until it exits.
+        #: Whether its stop waits for the backup. It then holds the lock until it exits.
         self._is_saving = False
         self._saving_lock: LockFile | None = None
         self._watcher = Participant(run, terms, self.lock.fileno())
@@ -241,7 +241,7 @@ class _Host:
         _LOG.info("stopping: %s", "it is no longer needed" if step is Step.EXIT else "its lock was replaced or removed")
         os.kill(os.getpid(), signal.SIGTERM)
         time.sleep(_STOP_S)
-        time.sleep(extra_s := FIRST_SNAPSHOT_S if self._is_saving else 0.0)
+        time.sleep(extra_s := LONG_STOP_S if self._is_saving else 0.0)
         _LOG.error("the node has not stopped within %g s", _STOP_S + extra_s)
         os._exit(1)
 

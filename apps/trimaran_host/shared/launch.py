@@ -98,7 +98,7 @@ def launched(plan: Plan, run: RunDirectory, lock: LockFile, **role: Any) -> Iter
 async def leave(client: Participant, role: Role, timeout_s: float | None = None) -> None:
     """Close the client's entry. If it was the last, wait for the host to exit, even if this task is cancelled.
 
-    By default, it waits for EXIT_S, and longer if the host is saving its backup's first snapshot.
+    By default, it waits for EXIT_S, and longer if the host is waiting for its backup.
     """
     has_joined = client.file.is_in_place()
     client.close()
@@ -112,9 +112,9 @@ async def _wait_for_exit(process: Participant, role: Role, timeout_s: float | No
         with anyio.CancelScope(shield=True):
             while process.turn(role) is Step.WAIT:
                 if may_extend and is_locked(process.run.saving_lock):
-                    from trimaran_backup.launcher import FIRST_SNAPSHOT_S  # only now, because its package loads pluggy
+                    from trimaran_backup.launcher import LONG_STOP_S  # only now, because its package loads pluggy
 
-                    may_extend, timeout_s = False, timeout_s + FIRST_SNAPSHOT_S
+                    may_extend, timeout_s = False, timeout_s + LONG_STOP_S
                     in_progress().delay_exit(timeout_s)
                 if anyio.current_time() >= began + timeout_s:
                     raise TimeoutError(f"it has not exited within {timeout_s:g} s")

@@ -11,7 +11,7 @@ when the process dies.
     next.lock   locked by whoever provides the next host: a successor, or a process that waits for a host to exit
     guest.lock  locked by a host that serves only commands
     member.lock locked by the host of a cluster's member, whose clients then wait for its majority without a limit
-    saving.lock locked by a stopping host that may need longer than usual, for its backup's first snapshot
+    saving.lock locked by a stopping host that may need longer than usual, for its backup
     join.lock   locked during each step that changes who uses or hosts the store (participant.py)
     terms       see terms.py; replaced only under join.lock
     waived.*    named after terms: protections that they do not provide, such as an optional or forgotten observer

@@ -20,7 +20,7 @@ from trimaran.hooks.loader import Plugins
 from trimaran.hooks.log import Logger
 from trimaran.node import Node
 from trimaran.platforms import require_posix
-from trimaran_backup.launcher import FIRST_SNAPSHOT_S, Launcher
+from trimaran_backup.launcher import LONG_STOP_S, Launcher
 from trimaran_client.in_progress import in_progress
 from trimaran_client.remote.visits import has_visitors
 from trimaran_client.system import SYSTEM
@@ -58,7 +58,7 @@ async def run_node(
     if config.listen_client_urls:
         # The frontend would import it in the background. A fork at that moment leaves the child with half a module.
         import_module("prometheus_client")
-    launcher = launcher or Launcher(on_long_stop=lambda: in_progress().delay_exit(FIRST_SNAPSHOT_S + _STOP_S))
+    launcher = launcher or Launcher(on_long_stop=lambda: in_progress().delay_exit(LONG_STOP_S + _STOP_S))
     async with start_node(config, discovery, plugins, logger, launcher) as node:
         yield node
 

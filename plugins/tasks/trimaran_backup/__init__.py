@@ -4,9 +4,9 @@ An *archive* is everything below the backup URL. It has a *folder* for each hist
 begins a new one. A folder has snapshots, files of changes, and a *head*, which says up to where the folder is complete.
 
 archiver.py is the task. changes.py uploads, at the pace of pacing.py; reviews.py adds snapshots (snapshots.py) and
-deletes files (expiry.py); keeper.py writes the heartbeat. names.py, files.py, ages.py and about.py define a folder's
-format, and destination.py where it is kept. catalog.py decides what can be restored, inspection.py reads the files, and
-replay.py and recovery.py carry out a restore.
+deletes files (expiry.py); keeper.py writes the heartbeat; long_stop.py extends a stop. names.py, files.py, ages.py and
+about.py define a folder's format, and destination.py where it is kept. catalog.py decides what can be restored,
+inspection.py reads the files, and replay.py and recovery.py carry out a restore.
 
 ownership.py decides which store is current, from the archive's claims.py and a directory's tenure.py. starting.py
 restores that store's folder (latest.py) into an empty directory (staging.py) or an outdated one (returning.py,

@@ -23,9 +23,10 @@ from trimaran.hooks.storage import StorageError
 from trimaran.hooks.tasks import Family, TaskOptions, counter, gauge
 from trimaran_backup import keeper
 from trimaran_backup.changes import Changes
+from trimaran_backup.cleaners import keep_cleaners_out
 from trimaran_backup.errors import ArchiveError
-from trimaran_backup.first_snapshot import extendable
-from trimaran_backup.launcher import FIRST_SNAPSHOT_S, Launcher
+from trimaran_backup.launcher import LONG_STOP_S, Launcher
+from trimaran_backup.long_stop import POLL_S, LongStop
 from trimaran_backup.options import BackupOptions
 from trimaran_backup.ownership import Ownership
 from trimaran_backup.reviews import Reviews, record_ages
@@ -68,7 +69,7 @@ class Archiver:
         self._launcher = launcher or Launcher()
         self._memory = Memory()
         self._run: Run | None = None
-        self.at_stop_s = STOP_S + (FIRST_SNAPSHOT_S if self._options.restore else 0.0)
+        self.at_stop_s = STOP_S + LONG_STOP_S
 
     def _keyring(self) -> Keyring | None:
         if self._keys is None and self._store_key_file is not None:  # the store has checked this file at startup
@@ -91,6 +92,7 @@ class Archiver:
                 nursery.start_soon(Reviews(run).repeat)
                 nursery.start_soon(keeper.beat, run)
                 nursery.start_soon(keeper.watch, run)
+                nursery.start_soon(keep_cleaners_out, run)
         except* ApiError as failed:
             self._memory.failures += 1
             is_denied = failed.subgroup(PermissionDenied) is not None
@@ -108,7 +110,7 @@ class Archiver:
         if self._ownership.is_frozen:
             return
         run = self._new_run(client)
-        changes = Changes(run)
+        changes, stop = Changes(run), LongStop(run, STOP_S)
 
         async def complete(on_first_snapshot: Callable[[], None]) -> Position:
             await Reviews(run).complete(resumed := await changes.resume(), on_first_snapshot)
@@ -119,17 +121,20 @@ class Archiver:
             position = await self._patiently(changes.flush)
             if is_leader:
                 if position is None or position.folder_id != self._memory.complete_id:
-                    async with extendable(run, limit, STOP_S) as on_first_snapshot:
+                    async with stop.for_first_snapshot(limit) as on_first_snapshot:
                         position = await self._patiently(partial(complete, on_first_snapshot))
                 await record_ages(run, position.folder)
                 needs_review = not self._memory.is_reviewed
-                await self._close(run, position)
+                async with stop.for_silence(limit) as on_wait:
+                    await self._close(run, position, on_wait)
         # Review the archive now: a short-lived program never gets to it, and has no other member to do it.
         if position and needs_review:
             left_s = max(0, round(limit.deadline - trio.current_time(), 1))
-            with self._last_attempt(left_s, "backup_not_reviewed", "keep the store open until it has saved a snapshot"):
+            next_step = "keep the store open until it has saved a snapshot"
+            with self._last_attempt(left_s, "backup_not_reviewed", next_step) as limit:
                 if await run.is_alone():
-                    await Reviews(run).make_up(position)
+                    async with stop.for_snapshot(limit) as on_snapshot:
+                        await Reviews(run).make_up(position, on_snapshot)
 
     async def _patiently(self, upload: Callable[[], Awaitable[T]]) -> T:
         """Run `upload`. With `restore`, retry a failure, because the directory may end with this process."""
@@ -139,16 +144,22 @@ class Archiver:
             await trio.sleep(pause_s)
         return await upload()
 
-    async def _close(self, run: Run, position: Position) -> None:
-        """Close a lone member's claim on the archive, unless it is handing over.
-
-        A short run may have to claim only now. It cannot wait for a heartbeat, so the date of the last one counts.
-        """
+    async def _close(self, run: Run, position: Position, on_wait: Callable[[], None]) -> None:
+        """Close a lone member's claim on the archive, unless it is handing over."""
         if await run.is_alone():
             if not run.ownership.is_current:
-                await keeper.settle(run, position.tip.second)
+                await self._claim_late(run, position, on_wait)
             if run.ownership.is_current and not await run.in_thread(self._launcher.is_handing_over):
                 await run.in_thread(partial(run.ownership.close, position.folder))
+
+    async def _claim_late(self, run: Run, position: Position, on_wait: Callable[[], None]) -> None:
+        """A short run may have to claim only now. To keep its wait short, the date of the owner's last heartbeat counts."""
+        began = trio.current_time()
+        await keeper.settle(run, position.tip.second)
+        while run.ownership.awaits_silence and not await run.in_thread(self._launcher.is_handing_over):
+            on_wait()
+            await trio.sleep(POLL_S)
+            await keeper.settle(run, position.tip.second + trio.current_time() - began)
 
     @contextmanager
     def _last_attempt(

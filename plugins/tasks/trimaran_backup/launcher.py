@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 
-#: How long a stop may wait for the first snapshot of its folder (first_snapshot.py).
-FIRST_SNAPSHOT_S = 120.0
+#: How long a stop may wait for a snapshot, or for its claim (long_stop.py).
+LONG_STOP_S = 120.0
 
 
 @dataclass(slots=True)
@@ -21,7 +21,8 @@ class Launcher:
         restart: stops the node, because its next start has newer data. None if the node cannot be restarted.
         swaps: its clients outlast that restart, so the newer data is restored beforehand.
         is_handing_over: whether another node will continue in the same directory after this one's stop. It may block.
-        on_long_stop: tells the program that this stop may take FIRST_SNAPSHOT_S longer than its usual limits. It may block.
+        on_long_stop: tells the program that this stop may take LONG_STOP_S longer than its usual limits. It may block.
+        has_network: whether other machines or programs may be using the node, as recorded at its start.
         upload_now: set by the running task. Call it on the node's thread.
     """
 
@@ -29,4 +30,5 @@ class Launcher:
     swaps: bool = False
     is_handing_over: Callable[[], bool] = lambda: False
     on_long_stop: Callable[[], None] = lambda: None
+    has_network: bool = True
     upload_now: Callable[[], None] = lambda: None

@@ -92,6 +92,8 @@ class Ownership:
         self._save, self._log = save, log
         #: Whether it had the last claim at the last look.
         self.is_current = False
+        #: Whether the last `settle` found an owner that may have died, but has not been silent for long enough.
+        self.awaits_silence = False
         #: The owner's folder, and the error of the last claim.
         self.owner, self.problem = str(destination), ""
         #: After OUTDATED: the folder that is newer.
@@ -113,7 +115,7 @@ class Ownership:
     def update(self, *, is_essential: bool = False, **changes: object) -> None:
         """Change the tenure. Unless that `is_essential`, a full disk only causes a warning."""
         with self._lock:
-            tenure = self.tenure._replace(**changes)  # type: ignore[arg-type]
+            tenure = self.tenure._replace(url=str(self.destination), **changes)  # type: ignore[arg-type]
             try:
                 if tenure != self.tenure or not changes:
                     self._save(tenure)
@@ -304,6 +306,7 @@ class Ownership:
             root, tenure = self.look(), self.tenure
             own, source = tenure.folder_id, tenure.source
             claim = root.claim_of(own)
+            self.awaits_silence = False
             if tenure.state is TenureState.DISPLACED:
                 self._stay_aside(root)
                 self.step_down()
@@ -325,6 +328,8 @@ class Ownership:
                     verdict is Verdict.WAITING and (self._has_heard or self._is_only_a_copy)
                 ):
                     self.step_down()
+                elif verdict is Verdict.WAITING:
+                    self.awaits_silence = True
                 elif verdict is not Verdict.CLAIMED and unix_time:  # it is about to close
                     self._warn()
             else:

@@ -90,7 +90,7 @@ class Reviews:
                 on_first_snapshot()
             await save_snapshot(self._run, position, await self._run.in_thread(self._run.active_key))
 
-    async def make_up(self, position: Position) -> None:
+    async def make_up(self, position: Position, on_snapshot: Callable[[], None]) -> None:
         """A review at the stop. Only the first runs after a snapshot falls due try it, because it may always take too long."""
         run = self._run
         run.review = trio.Event()
@@ -101,6 +101,7 @@ class Reviews:
             if await self._expire(catalog):
                 catalog = await self._list(position)
             if self._needs_snapshot(catalog, position, key := await run.in_thread(run.active_key)):
+                on_snapshot()
                 await save_snapshot(run, position, key)
                 await record_ages(run, position.folder)
         await self._expire_folders(position, catalog)

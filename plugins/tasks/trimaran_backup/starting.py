@@ -81,6 +81,7 @@ class BackupStart:
         self, config: NodeConfig, plugins: Plugins, log: Logger, launcher: Launcher, facts: DirectoryFacts
     ) -> None:
         self._config, self._plugins, self._log, self._launcher, self._facts = config, plugins, log, launcher, facts
+        launcher.has_network = config.has_network
         self._options: BackupOptions = make_options(trimaran_tasks(), config.plugin_options.get("tasks.backup", {}))
         store = config.plugin_options.get("wrapper.encrypted", {})
         key_file = self._options.key_file or store.get("key_file") or store.get("key-file")

@@ -6,18 +6,13 @@ from unittest.mock import Mock
 
 import trio
 
+from tests.kernel.disk.cleaning import is_spared
 from tests.system.durability.nodes import QUIET, settings
 from trimaran.disk.cleaners import CleanerGuard
 from trimaran.disk.datadir import open_data_dir
 from trimaran.flock import try_lock
 from trimaran_client.file_locks import LockFile
 from trimaran_server.lifecycle import open_node
-
-
-def is_spared(path):
-    """The test that systemd-tmpfiles makes."""
-    with LockFile(path, os.open(path, os.O_RDONLY)) as directory:
-        return not directory.try_lock()
 
 
 def test_data_and_log_directories_are_spared_while_they_are_open(tmp_path):

@@ -8,6 +8,7 @@ from trimaran import open_node_blocking
 from trimaran_backup import keeper
 
 AUTO = {"backup_url": "backup", "backup_restore": True}
+LISTENING = {"listen_client_urls": "http://127.0.0.1:0"}
 
 
 def node(name, **settings):

@@ -9,6 +9,7 @@ import grpc
 import pytest
 import trio
 
+from tests.kernel.disk.cleaning import is_spared
 from tests.plugins.tasks.backup.live import (
     archived,
     archiving,
@@ -26,7 +27,7 @@ from trimaran import StartupError, connect, errors
 from trimaran.api import messages as pb
 from trimaran.client import open_node_blocking
 from trimaran.hooks.tasks import TaskPlugin
-from trimaran_backup import directory
+from trimaran_backup import cleaners, directory
 from trimaran_backup.changes import Changes
 from trimaran_backup.errors import ArchiveError
 from trimaran_backup.files import read_note
@@ -193,6 +194,15 @@ def test_member_stops_while_the_destination_hangs(tmp_path, url, monkeypatch):
             assert (metrics(node)["active"], metrics(node)["newest_timestamp_seconds"]) == (1, 0)
     finally:
         released.set()
+
+
+@pytest.mark.parametrize("is_temporary", [True, False])
+def test_cleaner_of_temporary_files_skips_the_archive_of_a_running_store(tmp_path, url, monkeypatch, is_temporary):
+    monkeypatch.setattr(cleaners, "CLEANED", (f"{tmp_path.resolve()}/" if is_temporary else "/nowhere/",))
+    with archiving(tmp_path / "data", url):
+        archived(url)
+        wait_for("the guard", lambda: is_spared(url) == is_temporary)
+    wait_for("its release", lambda: not is_spared(url))
 
 
 def test_full_destination_is_reported_and_leaves_no_partial_file(tmp_path, url, caplog, monkeypatch):

@@ -3,7 +3,7 @@
 import json
 import shutil
 from concurrent.futures import ThreadPoolExecutor
-from unittest.mock import Mock
+from unittest.mock import Mock, patch
 
 import httpx
 import pytest
@@ -11,16 +11,16 @@ import pytest
 from tests.apps.host.shared.hosts import replace_host, until
 from tests.lib.client.embedded.programs import DEADLINE_S
 from tests.plugins.tasks.backup.live import archived, cli, logged, newest_catalog
-from tests.plugins.tasks.backup.overlapping import AUTO, cut_off, node, run, run_unrelated
+from tests.plugins.tasks.backup.overlapping import AUTO, LISTENING, cut_off, node, run, run_unrelated
 from trimaran import connect_blocking, errors, open_store_blocking
 from trimaran.node import WriteGate
-from trimaran_backup import ownership, standby, starting
+from trimaran_backup import keeper, ownership, standby, starting
+from trimaran_backup.archiver import Archiver
 from trimaran_backup.directory import Directory
 from trimaran_backup.ownership import Ownership, Verdict
 from trimaran_backup.tenure import FILE, read_tenure, write_tenure
 
 pytestmark = pytest.mark.usefixtures("quick_archive")
-LISTENING = {"listen_client_urls": "http://127.0.0.1:0"}
 
 
 @pytest.fixture
@@ -207,6 +207,9 @@ def test_copy_that_has_heard_the_owner_never_claims(tmp_path, caplog, make_copy)
 
 
 def test_copy_whose_run_is_shorter_than_a_heartbeat_compares_with_its_next_run(tmp_path, monkeypatch):
+    async def killed_at_its_first_look(_archiver, run, position, _on_wait):
+        await keeper.settle(run, position.tip.second)
+
     with node("production") as production:
         archived("backup")
         production.increment("runs"), production.increment("runs")
@@ -214,7 +217,8 @@ def test_copy_whose_run_is_shorter_than_a_heartbeat_compares_with_its_next_run(t
         restore_earlier()
     with cut_off(monkeypatch) as connected, node("production", backup_interval="1h") as production:
         until(lambda: newest_catalog("backup").head and not list(tmp_path.glob("backup/closed-*")))
-        assert run("laptop", backup_restore=False) == 2
+        with patch.object(Archiver, "_claim_late", killed_at_its_first_look):
+            assert run("laptop", backup_restore=False) == 2
         connected.set()
     assert run("laptop", backup_restore=False) == 3
     assert (read_tenure(tmp_path / "laptop").has_heard_owner, run("next")) == (True, 3)

@@ -1,9 +1,10 @@
-"""A close that has to wait for the first snapshot of its folder."""
+"""A close that has to wait for a snapshot, or for the silence of a dead owner."""
 
 import os
 import subprocess
 import sys
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -11,11 +12,12 @@ import trio
 
 from tests.apps.host.shared.hosts import until
 from tests.lib.client.embedded.programs import DEADLINE_S
-from tests.plugins.tasks.backup.live import logged, newest_catalog
-from tests.plugins.tasks.backup.overlapping import AUTO, node, run
+from tests.plugins.tasks.backup.live import cli, logged, newest_catalog, snapshots
+from tests.plugins.tasks.backup.overlapping import AUTO, LISTENING, cut_off, node, run
 from tests.servers import child_environment
 from trimaran import open_store_blocking
-from trimaran_backup import archiver, launcher, reviews
+from trimaran.runtime.base.host import TrioHost
+from trimaran_backup import archiver, launcher, ownership, reviews
 
 pytestmark = pytest.mark.usefixtures("quick_archive")
 
@@ -66,11 +68,68 @@ def test_close_waits_for_the_first_snapshot_and_keeps_its_heartbeat(tmp_path, ma
 
 
 @pytest.mark.usefixtures("may_save")
-@pytest.mark.parametrize(("restores", "limit"), [(True, "4 s"), (False, "3 s")])
-def test_wait_has_a_limit_and_needs_backup_restore(monkeypatch, caplog, restores, limit):
-    monkeypatch.setattr(launcher, "FIRST_SNAPSHOT_S", 4.0)
-    run("job", backup_restore=restores)
+@pytest.mark.parametrize(
+    ("restores", "settings", "limit"), [(True, LISTENING, "4 s"), (False, {}, "4 s"), (False, LISTENING, "3 s")]
+)
+def test_wait_has_a_limit_and_a_server_needs_backup_restore(monkeypatch, caplog, restores, settings, limit):
+    monkeypatch.setattr(launcher, "LONG_STOP_S", 4.0)
+    run("job", backup_restore=restores, **settings)
     assert f"it took more than {limit}" in logged(caplog, "backup_not_flushed")[-1]
+
+
+@pytest.mark.parametrize(("settings", "count"), [({}, 2), (LISTENING, 1)], ids=["program", "server"])
+def test_only_a_program_waits_for_a_snapshot_that_is_due(monkeypatch, caplog, settings, count):
+    async def save_late(*arguments, save=reviews.save_snapshot):
+        await trio.sleep(archiver.STOP_S)
+        await save(*arguments)
+
+    run("job", backup_restore=False)
+    tomorrow = int(time.time()) + 25 * 3600
+    monkeypatch.setattr(TrioHost, "unix_time_s", lambda _: tomorrow)
+    monkeypatch.setattr(reviews.Reviews, "repeat", staticmethod(trio.sleep_forever))  # the run is too short for it
+    monkeypatch.setattr(reviews, "save_snapshot", save_late)
+    monkeypatch.setattr(archiver, "STOP_S", 3.0)
+    run("job", backup_restore=False, **settings)
+    assert len(snapshots(newest_catalog("backup"))) == count
+    assert bool(logged(caplog, "backup_not_reviewed")) == bool(settings)
+
+
+@pytest.fixture
+def _restored_after_a_crash(tmp_path, quick_archive):
+    run("production")
+    for note in tmp_path.glob("backup/closed-*"):
+        note.unlink()
+    cli("snapshot", "restore", "backup", "--data-dir", "restored")
+
+
+@pytest.mark.usefixtures("_restored_after_a_crash")
+def test_short_run_after_a_restore_by_hand_waits_to_become_current(tmp_path, monkeypatch, caplog):
+    store = node("restored", backup_restore=False, log_level="info")
+    store.put("runs", b"10")
+    with caplog.at_level("INFO"), ThreadPoolExecutor() as pool:
+        closing = pool.submit(store.close)
+        until(lambda: logged(caplog, "backup_awaits_silence") or closing.done())
+        monkeypatch.setattr(ownership, "SILENCE_S", 0.1)
+    closing.result()
+    assert not logged(caplog, "backup_not_current")
+    assert run("next") == 11
+
+
+@pytest.mark.parametrize("flags", [(), ("--if-needed",)])
+def test_wait_for_silence_ends_at_the_owners_heartbeat(monkeypatch, caplog, flags):
+    with cut_off(monkeypatch) as connected, node("production", backup_interval="1h") as production:
+        until(lambda: (catalog := newest_catalog("backup")) and catalog.is_complete and catalog.head)
+        cli("snapshot", "restore", "backup", "--data-dir", "copy", *flags)
+        with caplog.at_level("INFO"), ThreadPoolExecutor() as pool:
+            closing = pool.submit(node("copy", backup_restore=False, log_level="info").close)
+            until(lambda: logged(caplog, "backup_awaits_silence") or closing.done())
+            assert not closing.done()
+            connected.set()
+        closing.result()
+        assert logged(caplog, "backup_not_current")
+        assert not logged(caplog, "backup_not_flushed")
+        production.put("runs", b"10")
+    assert run("next") == 11
 
 
 @pytest.mark.usefixtures("may_save")
