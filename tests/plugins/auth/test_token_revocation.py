@@ -7,9 +7,9 @@ from tests.kernel.member.guarded_cluster import PUT, GuardedCluster, local_token
 from tests.kernel.member.plain import serve
 from trimaran.api import errors
 from trimaran.api import messages as pb
-from trimaran.member.access.revocations import REVOKED_MAX, token_digest
 from trimaran.member.parts.peer_rpc_codec import PeerMethod, PeerRpc
-from trimaran_server.services.auth.token_revocation import PAUSE_S_MAX, RESEND_S, REVOKE_PATH
+from trimaran_server.services.auth import token_revocation
+from trimaran_server.services.auth.token_revocation import RESEND_S, REVOKE_PATH, REVOKED_MAX
 
 OK = (0, "")
 INVALID = (errors.InvalidAuthToken.code, errors.InvalidAuthToken.text)
@@ -59,7 +59,7 @@ def test_member_that_has_missed_it_is_named_and_told_later(guarded):
     assert statuses(guarded, "u") == [INVALID] * 3
 
 
-def test_revocations_are_repeated_rarely_except_on_a_new_link(guarded):
+def test_revocations_that_are_confirmed_are_repeated_only_on_a_new_link(guarded):
     def sent_within(seconds):
         cluster.carried.clear()
         cluster.run(seconds)
@@ -68,8 +68,8 @@ def test_revocations_are_repeated_rarely_except_on_a_new_link(guarded):
     cluster = guarded.cluster
     here, restarted = cluster.followers
     ask(guarded, here, "u", REVOKE_PATH)
-    cluster.run(PAUSE_S_MAX + 10 * RESEND_S)
-    assert not sent_within(PAUSE_S_MAX / 2)
+    cluster.run(3 * RESEND_S)
+    assert not sent_within(10 * RESEND_S)
     here.member.link_up(restarted.id)
     assert sent_within(2 * RESEND_S)
 
@@ -86,48 +86,58 @@ def test_signed_token_is_refused_with_the_reason():
     assert "cannot be revoked" in ask(guarded, guarded.cluster.leader, "u", REVOKE_PATH).status[1]
 
 
-def test_many_logouts_revive_no_token_and_end_only_that_users_others(guarded):
+def test_many_logouts_revive_no_token_and_end_no_other_users(guarded):
     leader = guarded.cluster.leader
     guarded.ports[leader.id].given["root 2"] = ("root", 1)
     ask(guarded, leader, "root 2", REVOKE_PATH)
     for number in range(REVOKED_MAX):
         guarded.ports[leader.id].given[f"u{number}"] = ("u", 1)
         assert ask(guarded, leader, f"u{number}", REVOKE_PATH).status == OK
-    for token in ("u", "u0", f"u{REVOKED_MAX - 1}", "root 2"):
+    for token in ("u0", f"u{REVOKED_MAX - 1}", "root 2"):
         assert statuses(guarded, token) == [INVALID] * 3
     assert statuses(guarded, "root") == [OK] * 3
-    cluster, deaf = guarded.cluster, guarded.cluster.followers[0]
-    cluster.carried.clear()
-    leader.member.link_up(deaf.id)
-    cluster.run(2 * RESEND_S)
-    recent = token_digest(f"u{REVOKED_MAX - 100}").encode()
-    assert any(isinstance(each, PeerRpc) and recent in each.body for each in cluster.carried)
 
 
-def log_out_often(guarded, peer, numbers):
+def log_out_often(guarded, peer, numbers, user_of):
     for number in numbers:
-        guarded.ports[peer.id].given[f"u{number}"] = ("u", 1)
-        call = guarded.start(peer, REVOKE_PATH, pb.RevokeTokenRequest(), f"u{number}")
+        guarded.ports[peer.id].given[f"t{number}"] = (user_of(number), 1)
+        call = guarded.start(peer, REVOKE_PATH, pb.RevokeTokenRequest(), f"t{number}")
+        guarded.cluster.settle()
     guarded.cluster.finish([call])
+    assert call.status == OK
 
 
-@pytest.mark.parametrize("known", [10, REVOKED_MAX - 1])
-def test_member_that_has_missed_more_than_the_others_remember_keeps_no_token(guarded, known):
+@pytest.mark.parametrize("user_of", [lambda _: "u", "user {}".format], ids=["one user", "many users"])
+def test_no_number_of_logouts_lets_a_member_that_has_missed_one_bring_the_token_back(guarded, user_of, monkeypatch):
+    monkeypatch.setattr(token_revocation, "REVOKED_MAX", limit := 16)
     cluster = guarded.cluster
     here, deaf = cluster.followers
-    log_out_often(guarded, here, range(known))
+    log_out_often(guarded, here, range(limit), user_of)
+    cluster.run(2 * RESEND_S)
     cluster.lost = lambda sender, to, message: is_revocation(message) and deaf.id in (sender, to)
     ask(guarded, here, "u", REVOKE_PATH)
-    log_out_often(guarded, here, range(known, 2 * REVOKED_MAX))
-    assert ask(guarded, deaf, "u").status == OK
+    log_out_often(guarded, here, range(limit, 2 * limit - 1), user_of)
+    assert "too many logouts" in ask(guarded, here, "root", REVOKE_PATH).status[1]
+    assert [ask(guarded, peer, "u").status for peer in (deaf, here)] == [OK, INVALID]
     cluster.lost = lambda *_: False
-    cluster.run(3 * PAUSE_S_MAX)
+    cluster.run(10 * RESEND_S)
+    log_out_often(guarded, here, range(2 * limit, 4 * limit), user_of)
+    cluster.run(10 * RESEND_S)
     assert statuses(guarded, "u") == [INVALID] * 3
-    for port in guarded.ports.values():
-        port.given |= {"new": ("u", 1), f"u{2 * REVOKED_MAX - 1}": ("u", 1)}
-    cluster.run(3 * PAUSE_S_MAX)
-    assert statuses(guarded, f"u{2 * REVOKED_MAX - 1}") == [INVALID] * 3, "old revocations have displaced a new one"
-    assert statuses(guarded, "new") == [OK] * 3, "the members keep logging the user out"
+    assert statuses(guarded, "root") == [OK] * 3
+    cluster.carried.clear()
+    cluster.run(10 * RESEND_S)
+    assert not any(map(is_revocation, cluster.carried))
+
+
+def test_revocation_outlives_the_member_that_took_it(guarded):
+    cluster = guarded.cluster
+    here, deaf = cluster.followers
+    cluster.lost = lambda sender, to, message: (sender, to) == (here.id, deaf.id) and is_revocation(message)
+    assert ask(guarded, here, "u", REVOKE_PATH).answer.unconfirmed == [deaf.id]
+    cluster.stop(here)
+    cluster.run(2 * RESEND_S)
+    assert statuses(guarded, "u") == [INVALID] * 2
 
 
 def test_cancelled_call_still_reaches_every_member(guarded):

@@ -27,7 +27,6 @@ from trimaran.api.messages import (
     WatchRequest,
 )
 from trimaran.member import member
-from trimaran.member.access.revocations import REVOKED_MAX
 from trimaran.member.base import config
 from trimaran.member.base.quota import FairQuota, Semaphore
 from trimaran.member.base.steps import run
@@ -61,6 +60,7 @@ from trimaran_server.pipeline import streams
 from trimaran_server.services import auth as users
 from trimaran_server.services import lease, maintenance, watch
 from trimaran_server.services.auth import attempts, token_lookup
+from trimaran_server.services.auth.token_revocation import REVOKED_MAX
 from trimaran_server.services.maintenance import snapshots
 from trimaran_support import sockets
 

@@ -3,7 +3,6 @@
 auth_port.py      what this needs from auth plugins
 port.py           threads for policy plugins
 results.py        validates what policy plugins return
-revocations.py    the tokens that users have revoked
 callers.py        identifies the caller, and announces changes of permissions
 authorizers.py    the chain of authorizer plugins
 lease_keys.py     asks that chain about many keys

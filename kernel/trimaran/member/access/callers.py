@@ -7,13 +7,13 @@ Source: etcd server/auth/store.go, AuthInfoFromCtx (behaviour).
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from hashlib import sha256
 from typing import Final, Protocol
 
 from trimaran.api.call import AsTask, Call, InProcess
 from trimaran.api.errors import ApiError, AuthOldRevision, InvalidAuthToken, PermissionDenied
 from trimaran.api.policy import TASK_PREFIX, Principal
 from trimaran.member.access.auth_port import AuthPort
-from trimaran.member.access.revocations import Revocation, Revocations
 from trimaran.member.member import Member
 from trimaran.state.auth import MEMBER, NAME_BYTES_MAX, NOBODY, Who
 
@@ -47,7 +47,7 @@ class CallerResolver:
     voided_at: the auth revision at which all tokens were invalidated.
     generation: increases whenever users, roles or an authorizer's rules change.
     voided_generation: the last generation before all tokens were invalidated.
-    revoked: the tokens that were revoked, which the token plugin may still know.
+    revoked: the user of each revoked token, by its digest. The token plugin may still know the token.
     """
 
     def __init__(self, member: Member, port: AuthPort, monotonic: Callable[[], float]) -> None:
@@ -55,7 +55,7 @@ class CallerResolver:
         self.voided_at = 0
         self.generation = 0
         self.voided_generation = -1
-        self.revoked = Revocations()
+        self.revoked: dict[str, str] = {}
         self._member = member
         self._monotonic = monotonic
         self._guarded: dict[Guarded, None] = {}
@@ -178,13 +178,18 @@ class CallerResolver:
         self._check_again()
 
     def is_revoked(self, token: str) -> bool:
-        return self.revoked.has(token)
+        return bool(self.revoked) and token_digest(token) in self.revoked
 
-    def revoke(self, revoked: Mapping[str, Revocation]) -> None:
-        """Refuse the tokens with these digests from now on."""
-        for user in self.revoked.add(revoked):
-            self.port.forget(user)
+    def revoke(self, revoked: Mapping[str, str]) -> None:
+        """Refuse the tokens with these digests from now on. The values are their users."""
+        self.revoked.update(revoked)
         self._check_again()
+
+    def forget_revoked(self, user: str, digests: Sequence[str]) -> None:
+        """Drop these revocations of a user. So that their tokens stay invalid, all tokens of that user are dropped."""
+        self.port.forget(user)
+        for digest in digests:
+            del self.revoked[digest]
 
     def _check_again(self) -> None:
         self._verified.clear()
@@ -196,6 +201,10 @@ class CallerResolver:
 def token_of(call: Call) -> str:
     """An empty string if it has none."""
     return _token(_token_field(call) or "")
+
+
+def token_digest(token: str) -> str:
+    return sha256(token.encode(errors="replace")).hexdigest()
 
 
 def _token_field(call: Call) -> str | None:

@@ -45,7 +45,7 @@ class PeerMethod(IntEnum):
     TOKEN_LOOKUP = 20  # tokens -> the user and auth revision of those that are known (trimaran_server.services.auth)
     HISTORY = 21  # nothing -> whether the member drops history to make space: yes or no. Only 0.8 asks
     TIEBREAKER = 22  # nothing -> whether the member hands the leadership on: yes or no
-    TOKENS_REVOKED = 23  # the digests of revoked tokens with their users and numbers, as JSON -> nothing
+    TOKENS_REVOKED = 23  # the digests of revoked tokens with their users, as JSON -> nothing
 
 
 #: Calls on which leases and the quorum depend. They must not wait behind entries on a link.

@@ -1,45 +1,50 @@
 """The Revoke RPC: a client logs out, and its token becomes invalid at every member.
 
 Only tokens that live in the members' memory can be revoked, so their revocations live there too. A member sends a new
-revocation to the others immediately. It also repeats all that it has, with growing pauses, because a member may have
-missed one or restarted. A new link, or a missed revocation, begins those pauses again.
+revocation to the others immediately. Every member then repeats it to each other one until that has confirmed it, and
+again on a new link, because the other may have restarted.
+
+Invariant: a revocation is dropped only after all members have confirmed it. Otherwise one that has missed it could pass
+the token back (token_lookup.py).
 Messages have the digests of tokens, never the tokens.
 """
 
 from __future__ import annotations
 
 import json
+from collections import Counter
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
 from trimaran.api.errors import ApiError, StatusCode, StatusError
 from trimaran.api.messages import RevokeTokenRequest, RevokeTokenResponse
 from trimaran.member.access.authorization import AccessControl
-from trimaran.member.access.callers import token_of
-from trimaran.member.access.revocations import Revocation, token_digest
+from trimaran.member.access.callers import token_digest, token_of
 from trimaran.member.base.steps import Resume, Steps
 from trimaran.member.parts.peer_rpc_codec import PeerMethod
 from trimaran.member.parts.peer_rpcs import Done
-from trimaran_server.broadcast import ask_each, linked_peers
+from trimaran_server.broadcast import ask_each
 from trimaran_server.pipeline.call import ServedCall
 from trimaran_server.pipeline.long_calls import reply_now, run_for
 
 REVOKE_PATH: Final = "/trimaran.Tokens/Revoke"
-#: How long a call waits for the other members, and how often a member looks for those whose repetition is due.
+#: How long a call waits for the other members, and how often a member repeats what they have not confirmed.
 RESEND_S: Final = 2.0
-PAUSE_S_MAX: Final = 120.0
+#: How many revoked tokens a member remembers.
+REVOKED_MAX: Final = 1_024
+_FULL: Final = "trimaran: too many logouts wait for a member that is down; this token stays valid until it expires"
 _SIGNED: Final = "trimaran: this kind of token cannot be revoked; it stays valid until it expires"
 
 
 @dataclass
-class _Schedule:
-    """When all revocations are next sent to one member."""
+class _Peer:
+    """The digests that another member has confirmed on its latest link."""
 
-    linked_since: float
-    due_at: float = 0.0
-    pause_s: float = RESEND_S
+    linked_since: float | None
+    confirmed: set[str] = field(default_factory=set)
+    is_asked: bool = False
 
 
 class TokenRevocation:
@@ -47,7 +52,8 @@ class TokenRevocation:
         self._access = access
         self._member = access.member
         self._callers = access.callers
-        self._schedules: dict[int, _Schedule] = {}
+        self._peers: dict[int, _Peer] = {}
+        self._is_resending = False
         access.member.peer_rpcs.serve(PeerMethod.TOKENS_REVOKED, self._learn)
 
     def revoke(self, call: ServedCall, _request: RevokeTokenRequest) -> None:
@@ -63,48 +69,77 @@ class TokenRevocation:
         user = callers.token_principal(token, call.peer).name  # raises for an invalid token
         if callers.port.resolve_local(token) is None:
             raise StatusError(StatusCode.FAILED_PRECONDITION, _SIGNED)
-        revoked = {token_digest(token): callers.revoked.next_of(user)}
+        if len(callers.revoked) - len(self._confirmed_by_all()) >= REVOKED_MAX:
+            raise StatusError(StatusCode.RESOURCE_EXHAUSTED, _FULL)
+        revoked = {token_digest(token): user}
         self._keep(revoked)
         unconfirmed = yield partial(self._announce, revoked)
         reply_now(call, RevokeTokenResponse(unconfirmed=unconfirmed))
 
     def _learn(self, body: bytes, done: Done) -> None:
-        self._keep({digest: Revocation(*fields) for digest, fields in json.loads(body).items()})
+        self._keep(json.loads(body))
         done(b"")
 
-    def _keep(self, revoked: Mapping[str, Revocation]) -> None:
-        if not self._callers.revoked.by_digest:
+    def _keep(self, revoked: Mapping[str, str]) -> None:
+        if not self._is_resending:
+            self._is_resending = True
             self._member.timers.call_after(RESEND_S, self._resend)
         self._callers.revoke(revoked)
+        self._make_room()
 
-    def _announce(self, revoked: Mapping[str, Revocation], resume: Resume) -> None:
-        """`resume` gets the members that have not confirmed it. They are told again, even if the call has ended."""
+    def _make_room(self) -> None:
+        """Drop revocations of the user with the most, whose other clients must then log in again."""
+        revoked = self._callers.revoked
+        while len(revoked) > REVOKED_MAX and (digests := self._confirmed_by_all()):
+            [(busiest, _)] = Counter(revoked[digest] for digest in digests).most_common(1)
+            self._callers.forget_revoked(busiest, [digest for digest in digests if revoked[digest] == busiest])
+        for peer in self._peers.values():
+            peer.confirmed &= revoked.keys()
+
+    def _confirmed_by_all(self) -> list[str]:
+        confirmed = set(self._callers.revoked).intersection(*(peer.confirmed for peer in self._others().values()))
+        return [digest for digest in self._callers.revoked if digest in confirmed]  # oldest first
+
+    def _others(self) -> dict[int, _Peer]:
         member = self._member
+        ids = [each.id for each in member.machine.members.all() if each.id != member.id]
+        self._peers = {each: self._peer(each) for each in ids}
+        return self._peers
+
+    def _peer(self, peer_id: int) -> _Peer:
+        """What a member has confirmed still counts while it is down, but not on a new link."""
+        linked_since, known = self._member.linked_since.get(peer_id), self._peers.get(peer_id)
+        return known if known is not None and linked_since in (None, known.linked_since) else _Peer(linked_since)
+
+    def _announce(self, revoked: Mapping[str, str], resume: Resume) -> None:
+        """`resume` gets the members that have not confirmed it."""
+        peers = self._others()
 
         def note(results: Mapping[int, bytes | ApiError]) -> None:
-            failed = [peer for peer, result in results.items() if isinstance(result, ApiError)]
-            for peer in failed:
-                self._schedules.pop(peer, None)
+            failed = [peer_id for peer_id, result in results.items() if isinstance(result, ApiError)]
+            for peer_id in results.keys() - failed:
+                peers[peer_id].confirmed.update(revoked)
             resume(failed)
 
-        others = [each.id for each in member.machine.members.all() if each.id != member.id]
-        ask_each(member, others, PeerMethod.TOKENS_REVOKED, _encode(revoked), RESEND_S, note)
+        ask_each(self._member, peers, PeerMethod.TOKENS_REVOKED, _encode(revoked), RESEND_S, note)
 
     def _resend(self) -> None:
-        member = self._member
-        self._schedules = {peer: self._schedule_of(peer) for peer in linked_peers(member)}
-        for peer, schedule in self._schedules.items():
-            if schedule.due_at <= member.timers.now:
-                schedule.pause_s = min(2 * schedule.pause_s, PAUSE_S_MAX)
-                schedule.due_at = member.timers.now + schedule.pause_s
-                body = _encode(self._callers.revoked.by_digest)
-                member.peer_rpcs.call(peer, PeerMethod.TOKENS_REVOKED, body, lambda _: None)
-        member.timers.call_after(RESEND_S, self._resend)
+        for peer_id, peer in self._others().items():
+            if peer_id in self._member.linked_since and not peer.is_asked:
+                self._send_unconfirmed(peer_id, peer)
+        self._member.timers.call_after(RESEND_S, self._resend)
 
-    def _schedule_of(self, peer: int) -> _Schedule:
-        linked_since, known = self._member.linked_since[peer], self._schedules.get(peer)
-        return known if known is not None and known.linked_since == linked_since else _Schedule(linked_since)
+    def _send_unconfirmed(self, peer_id: int, peer: _Peer) -> None:
+        def note(result: bytes | ApiError) -> None:
+            peer.is_asked = False
+            if not isinstance(result, ApiError):
+                peer.confirmed.update(revoked)
+
+        revoked = {digest: user for digest, user in self._callers.revoked.items() if digest not in peer.confirmed}
+        if revoked:
+            peer.is_asked = True
+            self._member.peer_rpcs.call(peer_id, PeerMethod.TOKENS_REVOKED, _encode(revoked), note)
 
 
-def _encode(revoked: Mapping[str, Revocation]) -> bytes:
+def _encode(revoked: Mapping[str, str]) -> bytes:
     return json.dumps(revoked).encode()
