@@ -8,6 +8,7 @@ import click
 
 from trimaran.disk.datadir import is_used
 from trimaran.failures import StartupError
+from trimaran_backup.tenure import read_tenure, write_tenure
 from trimaran_cli.offline import OfflineCommand
 from trimaran_cli.values import UserPath
 from trimaran_host.shared.run_directory import RunDirectory
@@ -37,6 +38,8 @@ def forget(data_dir: Path, names: tuple[str, ...]) -> None:
             raise click.ClickException(f"{data_dir} has no protection {unknown[0]}; {listed}")
         names += (BACKUP_KEY,) if BACKUP in names and BACKUP_KEY in known and BACKUP_KEY not in names else ()
         record.forget(data_dir, names)
+        if BACKUP in names and (tenure := read_tenure(data_dir)):
+            write_tenure(data_dir, tenure._replace(url=""))
         if facts.terms:
             run.waive(facts.terms, [name for name in names if name in running])
     except (OSError, StartupError) as error:

@@ -107,10 +107,12 @@ def _require_current(source: Source, terms: Mapping[str, str]) -> None:
         return
     recorded = tenure.read_tenure(path)
     url = recorded.url if recorded else ""
-    if source.record is None and url and recorded and (recorded.claim or recorded.source):  # a server's
-        anyway = f"To copy it as it is, first move {path / tenure.FILE} away"
-    elif source.record is not None and BACKUP in read_protections(path):
+    has_claimed = recorded is not None and recorded.claim > 0
+    is_restored = recorded is not None and recorded.source is not None
+    if source.record is not None and BACKUP in source.record.protections:
         anyway = f"To copy it as it is, first run: {forget_command(path, [BACKUP])}"
+    elif (has_claimed and source.record is None) or (url and (has_claimed or is_restored)):  # a server's backup
+        anyway = f"To copy it as it is, first move {path / tenure.FILE} away"
     else:
         return
     if not (url := url or _path(terms, "tasks.backup.url", "")):
