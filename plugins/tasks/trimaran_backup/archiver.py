@@ -148,18 +148,17 @@ class Archiver:
         """Close a lone member's claim on the archive, unless it is handing over."""
         if await run.is_alone():
             if not run.ownership.is_current:
-                await self._claim_late(run, position, on_wait)
+                await self._claim_late(run, on_wait)
             if run.ownership.is_current and not await run.in_thread(self._launcher.is_handing_over):
                 await run.in_thread(partial(run.ownership.close, position.folder))
 
-    async def _claim_late(self, run: Run, position: Position, on_wait: Callable[[], None]) -> None:
-        """A short run may have to claim only now. To keep its wait short, the date of the owner's last heartbeat counts."""
-        began = trio.current_time()
-        await keeper.settle(run, position.tip.second)
+    async def _claim_late(self, run: Run, on_wait: Callable[[], None]) -> None:
+        """A short run may have to claim only now. The date of a heartbeat does not show that its owner is dead."""
+        await keeper.settle(run, is_closing=True)
         while run.ownership.awaits_silence and not await run.in_thread(self._launcher.is_handing_over):
             on_wait()
             await trio.sleep(POLL_S)
-            await keeper.settle(run, position.tip.second + trio.current_time() - began)
+            await keeper.settle(run, is_closing=True)
 
     @contextmanager
     def _last_attempt(

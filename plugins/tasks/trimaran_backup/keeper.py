@@ -44,7 +44,7 @@ async def watch(run: Run) -> None:
                 break
 
 
-async def settle(run: Run, unix_time: float = 0.0) -> None:
+async def settle(run: Run, *, is_closing: bool = False) -> None:
     if run.ownership.gate is not None and not await run.is_alone():  # the store has grown into a cluster
         run.ownership.gate = None
-    await run.in_thread(partial(run.ownership.settle, trio.current_time(), unix_time))
+    await run.in_thread(partial(run.ownership.settle, trio.current_time(), is_closing=is_closing))

@@ -65,7 +65,6 @@ class _Owner(NamedTuple):
     folder: str
     pulse: str
     has_closed: bool
-    second: int
 
 
 def _heartbeat(folder: Destination) -> ArchiveFile | None:
@@ -130,13 +129,13 @@ class Ownership:
 
     # A store that has not claimed yet.
 
-    def contend(self, now: float, unix_time: float = 0.0, *, has_waiting_write: bool = True) -> Verdict:
-        """Claim the archive if it is free. With `unix_time`, an old date counts as silence."""
+    def contend(self, now: float, *, has_waiting_write: bool = True) -> Verdict:
+        """Claim the archive if it is free."""
         with self._lock:
             root, owner = self._watch(now)
             needed_s = 0.0 if owner.has_closed else SILENCE_S
             if owner.pulse != self.tenure.silent:  # otherwise it has waited already, before it loaded newer data
-                if self._silent_s < needed_s and unix_time <= owner.second + SILENCE_S:
+                if self._silent_s < needed_s:
                     return Verdict.WAITING
                 if self.tenure.is_yielding and not (has_waiting_write and self._silent_s >= needed_s + YIELD_S):
                     return Verdict.YIELDING
@@ -192,7 +191,7 @@ class Ownership:
         # If the archive has vanished, its owner may be about to create it again.
         has_closed = not older and (seconds == [root.closed.get(claim)] if claim else not self._has_seen_owner)
         folder = f"{self.destination}{watched[-1] if watched else claim or ''}"
-        return _Owner(folder, " ".join(map(str, [claim, *heads])), has_closed, max(seconds, default=2**63))
+        return _Owner(folder, " ".join(map(str, [claim, *heads])), has_closed)
 
     def is_outdated(self, root: Root) -> bool:
         """Whether the archive has moved on from the restored point. Sets `newer`.
@@ -300,7 +299,7 @@ class Ownership:
             self.is_current = True
             return True
 
-    def settle(self, now: float, unix_time: float = 0.0) -> None:
+    def settle(self, now: float, *, is_closing: bool = False) -> None:
         """Find out whether this store is current, and claim if it may. Call it before it begins a folder, and regularly."""
         with self._lock:
             root, tenure = self.look(), self.tenure
@@ -321,7 +320,7 @@ class Ownership:
                 elif not self.may_be_withdrawn(root):
                     self.step_down()
             elif source and source.folder_id in root.folders and tenure.state is not TenureState.OWNER:
-                verdict = self.contend(now, unix_time)
+                verdict = self.contend(now)
                 if verdict is not Verdict.CLAIMED:
                     self._stay_aside(root)
                 if verdict is Verdict.OUTDATED or (
@@ -330,7 +329,7 @@ class Ownership:
                     self.step_down()
                 elif verdict is Verdict.WAITING:
                     self.awaits_silence = True
-                elif verdict is not Verdict.CLAIMED and unix_time:  # it is about to close
+                elif verdict is not Verdict.CLAIMED and is_closing:
                     self._warn()
             else:
                 self._stay_aside(root)

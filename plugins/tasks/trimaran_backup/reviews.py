@@ -95,9 +95,12 @@ class Reviews:
         run = self._run
         run.review = trio.Event()
         catalog = await self._list(position)
-        intervals = {file.end.second // run.options.snapshot_interval_s for file in catalog.files[-_FIRST_FILES:]}
+        recent = catalog.files[-_FIRST_FILES:]
+        intervals = {file.end.second // run.options.snapshot_interval_s for file in recent}
+        key_ids = {file.key_id for file in recent if file.kind is not FileKind.HEAD}
         files = len(_latest_changes(catalog))
-        if len(intervals) > 1 or (files >= self._files_max and files % self._files_max < _FIRST_FILES):
+        has_many_files = files >= self._files_max and files % self._files_max < _FIRST_FILES
+        if len(intervals) > 1 or len(key_ids) > 1 or has_many_files:
             if await self._expire(catalog):
                 catalog = await self._list(position)
             if self._needs_snapshot(catalog, position, key := await run.in_thread(run.active_key)):

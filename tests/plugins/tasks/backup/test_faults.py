@@ -37,6 +37,8 @@ from trimaran_backup.clocks import Doubt, merged
 from trimaran_backup.errors import ArchiveError, ForbiddenError
 from trimaran_backup.files import read_head, read_note, write_file, write_note
 from trimaran_backup.names import AGES, FileKind
+from trimaran_cipher.cipher import new_key
+from trimaran_cipher.key_file import KeyFile, write_key_file
 
 DAY_S = 86400
 
@@ -320,6 +322,24 @@ def test_archive_moves_to_a_new_folder_after_a_copy_of_the_cluster_has_written_t
 
 def test_no_empty_period_is_reported_as_ambiguous():
     assert merged([Doubt(100, 900, 2, 9), Doubt(900, 900, 5, 6)]) == [Doubt(100, 900, 2, 9)]
+
+
+@pytest.mark.parametrize("earlier_runs", [1, 8])
+def test_short_run_after_a_rotation_saves_a_snapshot_with_the_new_key(tmp_path, url, monkeypatch, earlier_runs):
+    def run():
+        with open_node_blocking(data_dir=tmp_path / "data", backup_url=str(url), backup_key_file=str(keys)) as node:
+            return node.put("k", b"v").revision
+
+    monkeypatch.setattr("trimaran_backup.reviews.Reviews.repeat", staticmethod(trio.sleep_forever))
+    keys, old, new = tmp_path / "keys", new_key(), new_key()
+    write_key_file(keys, KeyFile(old, (old,)))
+    for _ in range(earlier_runs):
+        run()
+    write_key_file(keys, KeyFile(new, (old, new)))
+    run()
+    write_key_file(keys, KeyFile(new, (new,)))
+    revision = run()
+    assert restored(url, tmp_path / "restored", "--encryption-key-file", keys, "--plaintext")[0] == revision
 
 
 def test_snapshot_that_fails_at_each_stop_is_tried_only_a_few_times_a_day(tmp_path, url, monkeypatch):

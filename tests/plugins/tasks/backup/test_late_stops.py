@@ -207,8 +207,8 @@ def test_copy_that_has_heard_the_owner_never_claims(tmp_path, caplog, make_copy)
 
 
 def test_copy_whose_run_is_shorter_than_a_heartbeat_compares_with_its_next_run(tmp_path, monkeypatch):
-    async def killed_at_its_first_look(_archiver, run, position, _on_wait):
-        await keeper.settle(run, position.tip.second)
+    async def killed_at_its_first_look(_archiver, run, _on_wait):
+        await keeper.settle(run)
 
     with node("production") as production:
         archived("backup")

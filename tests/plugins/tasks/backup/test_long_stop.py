@@ -120,6 +120,7 @@ def test_wait_for_silence_ends_at_the_owners_heartbeat(monkeypatch, caplog, flag
     with cut_off(monkeypatch) as connected, node("production", backup_interval="1h") as production:
         until(lambda: (catalog := newest_catalog("backup")) and catalog.is_complete and catalog.head)
         cli("snapshot", "restore", "backup", "--data-dir", "copy", *flags)
+        monkeypatch.setattr(TrioHost, "unix_time_s", lambda _: 4 * 10**9)  # an old date is no silence
         with caplog.at_level("INFO"), ThreadPoolExecutor() as pool:
             closing = pool.submit(node("copy", backup_restore=False, log_level="info").close)
             until(lambda: logged(caplog, "backup_awaits_silence") or closing.done())
