@@ -288,7 +288,7 @@ def test_short_input_raises_a_declared_error(data: bytes) -> None:
 
 
 class Database:
-    """Key-value pairs with the interface of a BoltFile."""
+    """Key-value pairs with the interface of a BoltFile. The compiled reader takes only the real class."""
 
     def __init__(self, **buckets: dict[bytes, bytes]) -> None:
         self._held = {name.encode(): held for name, held in buckets.items()}
@@ -312,6 +312,7 @@ def read(**buckets: dict[bytes, bytes]) -> tuple[dict[str, Any], list[Any]]:
     return pairs, list(records)
 
 
+@pytest.mark.source
 def test_valid_buckets_are_read() -> None:
     deleted = {revision(3, 0, b"t"): b"\x0a\x01k"}
     pairs, records = read(key={revision(2): LEASED, **deleted}, lease=LEASE_7, test={b"anything": b""})
@@ -350,6 +351,7 @@ def test_valid_buckets_are_read() -> None:
         ({"of_tomorrow": {b"k": b"v"}}, "bucket b'of_tomorrow'"),
     ],
 )
+@pytest.mark.source
 def test_unconvertible_data_is_reported(buckets: dict[str, dict[bytes, bytes]], said: str) -> None:
     with pytest.raises(DumpError, match=said):
         read(**buckets)
@@ -370,6 +372,7 @@ def buckets_of_bytes() -> st.SearchStrategy[dict[str, dict[bytes, bytes]]]:
     return st.dictionaries(st.sampled_from(names), st.dictionaries(keys, values, max_size=4), max_size=4)
 
 
+@pytest.mark.source
 @fuzz
 @given(buckets=buckets_of_bytes())
 def test_arbitrary_buckets_give_a_startable_state_or_a_declared_error(
