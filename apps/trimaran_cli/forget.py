@@ -6,11 +6,12 @@ from pathlib import Path
 
 import click
 
-from trimaran.disk.datadir import is_used
+from trimaran.disk.datadir import LOCK, is_used
 from trimaran.failures import StartupError
 from trimaran_backup.tenure import read_tenure, write_tenure
 from trimaran_cli.offline import OfflineCommand
 from trimaran_cli.values import UserPath
+from trimaran_client.file_locks import is_locked
 from trimaran_host.shared.run_directory import RunDirectory
 from trimaran_settings import record
 from trimaran_settings.protections import BACKUP, BACKUP_KEY
@@ -37,8 +38,10 @@ def forget(data_dir: Path, names: tuple[str, ...]) -> None:
             listed = f"it has {', '.join(known)}" if known else "it has none"
             raise click.ClickException(f"{data_dir} has no protection {unknown[0]}; {listed}")
         names += (BACKUP_KEY,) if BACKUP in names and BACKUP_KEY in known and BACKUP_KEY not in names else ()
+        # A running store owns its tenure, and a server's is the only record of its backup.
+        drops_url = BACKUP in names and BACKUP in record.read_required(data_dir) and not is_locked(data_dir / LOCK)
         record.forget(data_dir, names)
-        if BACKUP in names and (tenure := read_tenure(data_dir)):
+        if drops_url and (tenure := read_tenure(data_dir)):
             write_tenure(data_dir, tenure._replace(url=""))
         if facts.terms:
             run.waive(facts.terms, [name for name in names if name in running])

@@ -156,6 +156,13 @@ def test_store_that_has_not_recorded_its_backups_url_is_refused_until_it_has_run
     init("old/data")
 
 
+def test_server_whose_backup_was_forgotten_is_copied_without_one():
+    closed_store(backup_url="far")
+    Path("old/data/trimaran.settings").unlink()
+    cli(*shlex.split(re.search("first run: trimaran (.*)", refusal("old/data", "--no-backup"))[1]))
+    init("old/data", "--no-backup")
+
+
 def test_copy_from_a_backup_that_has_never_run_is_not_compared():
     closed_store(backup_url="far")
     cli("snapshot", "restore", "far", "--data-dir", "restored")

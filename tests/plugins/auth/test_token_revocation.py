@@ -90,7 +90,7 @@ def test_many_logouts_revive_no_token_and_end_no_other_users(guarded):
     leader = guarded.cluster.leader
     guarded.ports[leader.id].given["root 2"] = ("root", 1)
     ask(guarded, leader, "root 2", REVOKE_PATH)
-    for number in range(REVOKED_MAX):
+    for number in range(REVOKED_MAX + 1):
         guarded.ports[leader.id].given[f"u{number}"] = ("u", 1)
         assert ask(guarded, leader, f"u{number}", REVOKE_PATH).status == OK
     for token in ("u0", f"u{REVOKED_MAX - 1}", "root 2"):
@@ -128,6 +128,16 @@ def test_no_number_of_logouts_lets_a_member_that_has_missed_one_bring_the_token_
     cluster.carried.clear()
     cluster.run(10 * RESEND_S)
     assert not any(map(is_revocation, cluster.carried))
+
+
+def test_logouts_that_wait_for_a_member_end_no_other_users_session(guarded, monkeypatch):
+    monkeypatch.setattr(token_revocation, "REVOKED_MAX", limit := 16)
+    here, down = guarded.cluster.followers
+    log_out_often(guarded, here, [limit], lambda _: "root")
+    guarded.cluster.run(2 * RESEND_S)
+    guarded.cluster.stop(down)
+    log_out_often(guarded, here, range(limit), lambda _: "u")
+    assert statuses(guarded, "root") == [OK] * 2
 
 
 def test_revocation_outlives_the_member_that_took_it(guarded):

@@ -32,7 +32,7 @@ from trimaran_server.pipeline.long_calls import reply_now, run_for
 REVOKE_PATH: Final = "/trimaran.Tokens/Revoke"
 #: How long a call waits for the other members, and how often a member repeats what they have not confirmed.
 RESEND_S: Final = 2.0
-#: How many revoked tokens a member remembers.
+#: How many revocations a member remembers that all have confirmed, and how many others.
 REVOKED_MAX: Final = 1_024
 _FULL: Final = "trimaran: too many logouts wait for a member that is down; this token stays valid until it expires"
 _SIGNED: Final = "trimaran: this kind of token cannot be revoked; it stays valid until it expires"
@@ -90,7 +90,7 @@ class TokenRevocation:
     def _make_room(self) -> None:
         """Drop revocations of the user with the most, whose other clients must then log in again."""
         revoked = self._callers.revoked
-        while len(revoked) > REVOKED_MAX and (digests := self._confirmed_by_all()):
+        while len(digests := self._confirmed_by_all()) > REVOKED_MAX:
             [(busiest, _)] = Counter(revoked[digest] for digest in digests).most_common(1)
             self._callers.forget_revoked(busiest, [digest for digest in digests if revoked[digest] == busiest])
         for peer in self._peers.values():
