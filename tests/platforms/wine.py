@@ -1,6 +1,6 @@
 """Runs the Windows tests under wine: `python -m tests.platforms.wine DIRECTORY [PYTEST ARGUMENTS]`.
 
-It needs Debian's wine and micromamba, and installs conda-forge's Python for Windows in DIRECTORY unless it is there.
+It needs Debian's wine and binutils, and micromamba, and installs conda-forge's Python for Windows in DIRECTORY unless it is there.
 Windows has no server, so the tests start theirs on Linux, through the `Launcher` of this process.
 """
 
@@ -20,10 +20,12 @@ from tests.servers import child_environment
 LAUNCHER_VARIABLE = "TEST_LINUX_LAUNCHER"
 #: From 3.12 on, `platform` calls a function that wine 8 lacks.
 _PYTHON = "3.11"
-#: pip evaluates markers for Linux, so it would miss the first two. Later builds of the next two need a DLL that wine 8 lacks.
-_PACKAGES = ["colorama", "cffi", "cryptography==42.0.5", "bcrypt==4.1.2"]
+#: pip evaluates markers for Linux, so it would miss these two.
+_PACKAGES = ["colorama", "cffi"]
 _PACKAGES += ["pytest", "pytest-timeout", "pytest-xdist", "hypothesis", "trustme", "grpcio", "psycopg[binary]"]
-_PACKAGES += ["freezegun", "tzdata", "pydantic==2.6.4"]
+_PACKAGES += ["freezegun", "tzdata", "pydantic"]
+#: Extensions in Rust need this DLL, which wine 8 lacks. RtlGenRandom does the same job, and is exported under this name.
+_RANDOM_DLL = "LIBRARY bcryptprimitives\nEXPORTS ProcessPrng = advapi32.SystemFunction036\n"
 
 
 class Launcher(BaseManager):
@@ -66,6 +68,9 @@ def _install(python):
     # Wine 8 lacks this ioctl. It has no layered providers, so both would give the same handle.
     io = site / "trio/_core/_io_windows.py"
     io.write_text(io.read_text().replace("WSAIoctls.SIO_BSP_HANDLE_SELECT", "WSAIoctls.SIO_BASE_HANDLE"))
+    (python / "random.def").write_text(_RANDOM_DLL)
+    link = ["ld", "-m", "i386pep", "--shared", "--entry", "0", "-o", "bcryptprimitives.dll", "random.def"]
+    subprocess.run(link, cwd=python, check=True)
     subprocess.run(["wine", "winecfg", "-v", "win10"], check=True)
 
 

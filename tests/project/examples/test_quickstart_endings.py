@@ -97,6 +97,8 @@ def test_shop_moves_to_postgresql_and_survives_a_killed_member(shop, postgres):
             wait_until_shipped(second, EARLIER | accepted)
             assert "1000000" in shop.run("trimaran --endpoints ./member get flags")
             shop.run("trimaran --endpoints ./member put newest written-after-the-move")
+    # gunicorn kills a worker whose host is still saving the snapshot that follows the killed member's gap.
+    until(lambda: not any(has_host(shop.folder / each) for each in ("member", "other/member")))
     assert "current" in shop.run(f"trimaran backup status {variables['BACKUP_URL']}")
     shop.run(MOVE_BACK)
     assert "written-after-the-move" in shop.run("trimaran --endpoints ./data get newest")

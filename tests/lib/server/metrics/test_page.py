@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import socket
+import sys
 import urllib.error
 import urllib.request
 from collections.abc import AsyncIterator
@@ -108,7 +109,7 @@ def test_an_embedded_node_exposes_metrics_without_a_port(tmp_path: Path) -> None
             results = read(text.decode())
             assert results["etcd_mvcc_put_total"].value() == 1
             assert results["trimaran_loop_turn_seconds"].value() >= 1
-            assert "process_resident_memory_bytes" in results
+            assert ("process_resident_memory_bytes" in results) == (sys.platform == "linux")  # it is read from /proc
 
     trio.run(main)
 
