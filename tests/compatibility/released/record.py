@@ -16,7 +16,17 @@ import click
 
 import trimaran
 from tests.build import REPOSITORY
-from tests.compatibility.released import closed_store, killed_cluster, ordered_store, owned_store, samples, shared_store
+from tests.compatibility.released import (
+    closed_database,
+    closed_store,
+    indexed_store,
+    killed_cluster,
+    limited_store,
+    ordered_store,
+    owned_store,
+    samples,
+    shared_store,
+)
 from tests.compatibility.released.released_build import package_path, released_build
 from tests.plugins.order.server import one_postgres
 from tests.plugins.tasks.backup.live import archived
@@ -28,8 +38,11 @@ PYTHON = [sys.executable, "-S"]
 #: Of a run directory, only `terms` is kept, because later processes read it.
 NOT_DATA = ("server.log", "member.toml", "trimaran.run/[!t]*")
 #: The samples that the release writes by running one of our modules.
-WRITERS = {module.SAMPLE: module for module in (shared_store, closed_store, owned_store, ordered_store)}
-ALL_SAMPLES = [*samples.SAMPLES, killed_cluster.SAMPLE, *WRITERS]
+WRITERS = {
+    module.SAMPLE: module
+    for module in (shared_store, closed_store, owned_store, ordered_store, indexed_store, limited_store)
+}
+ALL_SAMPLES = [*samples.SAMPLES, killed_cluster.SAMPLE, closed_database.SAMPLE, *WRITERS]
 
 
 @click.command()
@@ -56,6 +69,10 @@ def _record(checkout, folder, sample):
         _run(checkout, WRITERS[sample].__name__, folder)
     elif sample == killed_cluster.SAMPLE:
         _record_cluster(checkout, folder)
+    elif sample == closed_database.SAMPLE:
+        with one_postgres() as postgres:
+            _run(checkout, closed_database.__name__, folder, postgres.dsn())
+            samples.save_database(postgres, folder)
     elif sample == "postgresql":
         with one_postgres() as postgres:
             _record_member(checkout, folder, sample, *samples.database_flags(postgres))

@@ -15,19 +15,23 @@ _FIRST = {
     "shared": "150a9ec",
     "owned": "f73f774",
     "ordered": "35e2a42",
+    "indexed": "596134e",
+    "limited": "596134e",
+    "closed-postgresql": "596134e",
 }
 #: A cluster was recorded for each cluster version, and for each release since 0.8.0.
 _WITHOUT_CLUSTER = ("e6e00c6", "150a9ec", "74990f9", "f73f774")
 
 
 def releases_since(first):
-    return RELEASES[RELEASES.index(first) :]
+    commits = list(RELEASES)
+    return commits[commits.index(first) :]
 
 
 def releases_with(sample):
     if sample == "cluster":
         return [release for release in RELEASES if release not in _WITHOUT_CLUSTER]
-    return releases_since(_FIRST.get(sample, RELEASES[0]))
+    return releases_since(_FIRST[sample]) if sample in _FIRST else list(RELEASES)
 
 
 def unpack(release, sample, target):

@@ -7,26 +7,31 @@ from pathlib import Path
 
 import pytest
 
+import trimaran
 from tests.build import REPOSITORY, import_dirs
 from tests.servers import require_tool
 
-#: The commit of each release, oldest first. CHANGELOG.md has their versions.
-RELEASES = [
-    "81089b5",
-    "5aff342",
-    "401bb02",
-    "8697483",
-    "43178cb",
-    "e6e00c6",
-    "2e27791",
-    "150a9ec",
-    "74990f9",
-    "f73f774",
-    "35e2a42",
-]
-#: The only release whose code a test may run. The data of all others is recorded (recorded.py).
-PREVIOUS = RELEASES[-1]
-PREVIOUS_VERSION = "0.8.0"
+#: The commit and the version of each release, oldest first.
+RELEASES = {
+    "81089b5": "0.1.0",
+    "5aff342": "0.1.0",
+    "401bb02": "0.2.0",
+    "8697483": "0.3.0",
+    "43178cb": "0.4.0",
+    "e6e00c6": "0.4.1",
+    "2e27791": "0.5.0",
+    "150a9ec": "0.6.0",
+    "74990f9": "0.6.1",
+    "f73f774": "0.7.0",
+    "35e2a42": "0.8.0",
+    "596134e": "0.9.0",
+}
+#: The release whose surface this build must keep.
+NEWEST = list(RELEASES)[-1]
+#: The only release whose code a test may run. The data of all others is recorded (recorded.py). Until the version is
+#: raised, the newest release is this build itself, and an upgrade from it would test nothing.
+PREVIOUS = [commit for commit, version in RELEASES.items() if version != trimaran.__version__][-1]
+PREVIOUS_VERSION = RELEASES[PREVIOUS]
 
 
 def released_build(target: Path, release: str = PREVIOUS) -> Path:

@@ -17,7 +17,8 @@ from trimaran_cli import scaffold
 @pytest.fixture(scope="module")
 def templates(tmp_path_factory: pytest.TempPathFactory) -> Path:
     release = released_build(tmp_path_factory.mktemp("release") / "checkout")
-    return release / "plugins/commands/trimaran_cli/templates"
+    [found] = release.rglob("trimaran_cli/templates")
+    return found
 
 
 @pytest.mark.long

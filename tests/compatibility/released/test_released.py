@@ -1,4 +1,4 @@
-"""Programs and scripts for the previous release keep working, apart from what changes.py and the changelog list."""
+"""Programs and scripts for the newest release keep working, apart from what changes.py and the changelog list."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ import pytest
 
 from tests.build import REPOSITORY
 from tests.compatibility.released.changes import REMOVED, UNLISTED
-from tests.compatibility.released.released_build import PREVIOUS
+from tests.compatibility.released.released_build import NEWEST
 from tests.compatibility.released.surface import as_text, breaks, parsed, surface
 from tests.public import public_names, resolve
 
-RELEASED = parsed(Path(__file__).with_name(f"{PREVIOUS}.txt").read_text(encoding="utf-8"))
+RELEASED = parsed(Path(__file__).with_name(f"{NEWEST}.txt").read_text(encoding="utf-8"))
 PYTHON_PATHS = [path for path in RELEASED if path.startswith("trimaran")]
 
 
@@ -33,7 +33,7 @@ def test_surface_of_the_release_is_kept() -> None:
 
 def test_changelog_has_an_upgrade_step_for_every_removed_or_unlisted_name() -> None:
     changelog = (REPOSITORY / "CHANGELOG.md").read_text(encoding="utf-8")
-    newer, heading, _ = changelog.partition(f", commit {PREVIOUS} (")
+    newer, heading, _ = changelog.partition(f", commit {NEWEST} (")
     assert heading
     steps = newer.partition("### Upgrade steps")[2].partition("\n### ")[0]
     removed = " ".join(row.split("|")[1] for row in steps.splitlines() if row.startswith("|"))

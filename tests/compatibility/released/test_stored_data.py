@@ -4,12 +4,23 @@ import json
 import re
 import shutil
 import time
+from unittest.mock import ANY, Mock
 
 import pytest
 
 import trimaran
 from tests.apps.host.shared.hosts import script, until
-from tests.compatibility.released import closed_store, killed_cluster, ordered_store, owned_store, samples, shared_store
+from tests.compatibility.released import (
+    closed_database,
+    closed_store,
+    indexed_store,
+    killed_cluster,
+    limited_store,
+    ordered_store,
+    owned_store,
+    samples,
+    shared_store,
+)
 from tests.compatibility.released.recorded import releases_since, releases_with, unpack
 from tests.plugins.order.server import one_postgres
 from tests.plugins.tasks.backup.live import archived, cli
@@ -17,11 +28,13 @@ from tests.servers import running
 from trimaran.errors import PermissionDenied
 from trimaran.recipes import BlockingWorkQueue, QueueEmpty
 from trimaran.state.version import VERSIONS
+from trimaran_backup.tenure import read_tenure
 
 pytestmark = pytest.mark.long
 
 WITH_ARCHIVE = releases_since("8697483")
 WITH_CURRENT_CACHE = releases_since("43178cb")
+SINCE_0_9 = releases_since("596134e")
 
 
 def for_each_release(*names):
@@ -66,11 +79,13 @@ def assert_restores(source, folder, sample, contents, *flags):
 
 
 @for_each_release("queue")
-def test_work_queue_keeps_its_retries_and_dead_letters(folder, sample, expected):
+def test_work_queue_keeps_its_retries_and_dead_letters(release, folder, sample, expected):
     with running(samples.member(folder, sample)) as server, samples.connect(server) as client:
         assert_serves(server, expected["last"])
         queue, attempts = BlockingWorkQueue(client, "work"), {}
-        assert [letter.value for letter in queue.dead_letters()] == [b"dead"]
+        [letter] = queue.dead_letters()
+        failure = (1, "ZeroDivisionError") if release in SINCE_0_9 else (None, None)
+        assert (letter.value, letter.attempts, letter.error) == (b"dead", *failure)
         for _ in range(queue.count()):
             with queue.take() as job:
                 attempts[job.value] = job.attempt
@@ -194,6 +209,18 @@ def test_new_directory_restores_the_archive_and_continues_it(folder, expected):
             assert node.increment("starts") == starts
 
 
+@pytest.mark.parametrize(("release", "sample"), [(release, "encrypted") for release in SINCE_0_9])
+def test_automatic_restore_does_not_decrypt_the_archive(folder):
+    settings = {"backup_url": str(folder / "archive"), "backup_key_file": str(folder / "data.key")}
+    with pytest.raises(trimaran.StorageError, match="backup of an encrypted store"):
+        trimaran.open_node_blocking(data_dir=folder / "new", backup_restore=True, **settings)
+
+
+@pytest.mark.parametrize(("release", "sample"), [(release, "plain") for release in SINCE_0_9])
+def test_store_remembers_the_url_of_its_archive(folder):
+    assert read_tenure(folder / "data").url.endswith("/plain/archive/")
+
+
 @pytest.mark.parametrize("release", [*releases_with(shared_store.SAMPLE), "this build"])
 def test_shared_store_keeps_its_expiring_keys_and_jobs(release, tmp_path):
     if release != "this build":
@@ -241,3 +268,32 @@ def test_state_of_an_ordered_backend_opens_intact(release, tmp_path):
         assert (node.get("k", revision=2).value, node.get("k").value) == (b"old", b"new")
         assert node.leases() == (node.get("k").lease,)
         assert node.auth.role_list() == (ordered_store.LONG_NAME,)
+
+
+@for_each_release(indexed_store.SAMPLE)
+def test_store_with_a_saved_index_opens_with_its_history(folder):
+    log = Mock()
+    with trimaran.open_node_blocking(data_dir=folder, log=log) as node:
+        log.debug.assert_any_call("index_loaded", old_versions=ANY)
+        revisions = range(2, 2 + len(indexed_store.VERSIONS))
+        assert [node.get("k", revision=each).value for each in revisions] == indexed_store.VERSIONS
+        assert node.get("deleted", revision=revisions.stop).value == b"v"
+        assert node.get("deleted") is None
+
+
+@for_each_release(limited_store.SAMPLE)
+def test_store_still_requires_its_quota_and_its_retention(folder):
+    with pytest.raises(trimaran.ConfigError, match="has had quota_backend_bytes, auto_compaction_retention,"):
+        trimaran.open_node_blocking(data_dir=folder)
+    with trimaran.open_node_blocking(data_dir=folder, **limited_store.LIMITS) as node:
+        assert node.get("k").value == b"v"
+
+
+@for_each_release(closed_database.SAMPLE)
+def test_closed_database_counts_the_time_since_its_close(folder, expected):
+    with one_postgres() as postgres:
+        samples.load_database(postgres, folder)
+        closed_s = max(0, int(time.time() - expected["closed_at"]))
+        with closed_database.opened(postgres.dsn()) as node:
+            for key in ("expiring", "leased"):
+                assert node.lease_time_to_live(node.get(key).lease).ttl_s <= closed_database.TTL_S - closed_s
