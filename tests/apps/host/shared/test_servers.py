@@ -24,12 +24,17 @@ APP = """
 import os
 from store import store
 from trimaran.client import ClientClosed
+from trimaran.recipes import LockLost
 
 def visit(*_):
     try:
         with store.lock("lock"):
             store.increment("visits")
     except ClientClosed:  # Django's reloader exits without waiting for its requests
+        return b"null"
+    except LockLost as error:  # and that exit releases the locks of their daemon threads
+        if "its client was closed" not in str(error):
+            raise
         return b"null"
     return b"%d" % os.getpid()
 

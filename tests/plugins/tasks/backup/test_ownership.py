@@ -674,7 +674,7 @@ def test_store_stays_displaced_under_a_new_host_while_a_client_remains(tmp_path,
         archived("backup")
         with paused(hosts(tmp_path / "old")[-1]):
             assert run("new") == 2
-        until(lambda: "displaced" in (tmp_path / "old/trimaran.archive").read_text())
+        until(lambda: read_tenure(tmp_path / "old").state is tenure.TenureState.DISPLACED)
         with open_store_blocking("old", **settings) as other:
             other.maintenance.status()  # it connects in the background, and can hold no lock before that
             old.close()
