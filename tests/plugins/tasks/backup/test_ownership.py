@@ -529,7 +529,7 @@ def test_store_without_backup_restore_looks_often_once_it_has_left_its_folder(mo
 
 
 @pytest.mark.long
-def test_forced_copy_of_the_owners_directory_is_behind_until_it_has_claimed_a_new_folder(tmp_path):
+def test_forced_copy_of_the_owners_directory_is_behind_until_it_has_claimed_a_new_folder(tmp_path, monkeypatch):
     run("data")
     shutil.copytree("data", "copy")
     run("data"), run("data")
@@ -539,6 +539,7 @@ def test_forced_copy_of_the_owners_directory_is_behind_until_it_has_claimed_a_ne
     with node("copy", backup_restore=False, force_new_cluster=True):
         until(lambda: list(tmp_path.glob("backup/002-*")))
         assert currency_of(tmp_path / "copy", "backup") is Currency.BEHIND
+        monkeypatch.setattr(ownership, "SILENCE_S", 0.0)  # its close waits for that of the folder that it has left
 
 
 def test_member_of_a_cluster_needs_no_claim_of_its_own(tmp_path):
