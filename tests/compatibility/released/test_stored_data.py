@@ -296,4 +296,5 @@ def test_closed_database_counts_the_time_since_its_close(folder, expected):
         closed_s = max(0, int(time.time() - expected["closed_at"]))
         with closed_database.opened(postgres.dsn()) as node:
             for key in ("expiring", "leased"):
-                assert node.lease_time_to_live(node.get(key).lease).ttl_s <= closed_database.TTL_S - closed_s
+                used_s = closed_database.TTL_S - node.lease_time_to_live(node.get(key).lease).ttl_s
+                assert closed_s <= used_s < closed_s + 3600

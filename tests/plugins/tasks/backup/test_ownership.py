@@ -467,7 +467,7 @@ def test_store_that_leaves_its_folder_ends_its_heartbeat_there(tmp_path, monkeyp
         store.increment("runs")
         until(lambda: list(tmp_path.glob("backup/002-*")))
         assert store.increment("runs") == 2
-        monkeypatch.setattr(ownership, "SILENCE_S", 0.0)  # its close waits for that of the folder that it has left
+        monkeypatch.setattr(ownership, "SILENCE_S", 0.0)  # its close waits for silence in the folder that it has left
 
 
 def test_store_does_not_return_to_the_folder_that_it_has_left(tmp_path, monkeypatch):
@@ -485,7 +485,7 @@ def test_store_does_not_return_to_the_folder_that_it_has_left(tmp_path, monkeypa
         store.increment("runs")
         [folder] = until(lambda: list(tmp_path.glob("backup/002-*")))
         assert read_tenure(tmp_path / "data").folder_id in folder.name
-        monkeypatch.setattr(ownership, "SILENCE_S", 0.0)  # its close waits for that of the folder that it has left
+        monkeypatch.setattr(ownership, "SILENCE_S", 0.0)  # its close waits for silence in the folder that it has left
 
 
 @pytest.mark.parametrize("is_adopted", [False, True])
@@ -539,7 +539,7 @@ def test_forced_copy_of_the_owners_directory_is_behind_until_it_has_claimed_a_ne
     with node("copy", backup_restore=False, force_new_cluster=True):
         until(lambda: list(tmp_path.glob("backup/002-*")))
         assert currency_of(tmp_path / "copy", "backup") is Currency.BEHIND
-        monkeypatch.setattr(ownership, "SILENCE_S", 0.0)  # its close waits for that of the folder that it has left
+        monkeypatch.setattr(ownership, "SILENCE_S", 0.0)  # its close waits for silence in the folder that it has left
 
 
 def test_member_of_a_cluster_needs_no_claim_of_its_own(tmp_path):
