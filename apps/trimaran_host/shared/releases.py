@@ -10,7 +10,7 @@ from typing import Final
 PROTOCOL: Final = "0.5.0"
 #: The earlier releases whose processes may run beside this one's, and their cluster versions. A host hands its store
 #: back to them.
-CLUSTER_VERSIONS: Final = {"0.8.0": (3, 7, 6)}
+CLUSTER_VERSIONS: Final = {"0.9.0": (3, 7, 6)}
 
 
 def series(version: str) -> list[int]:
