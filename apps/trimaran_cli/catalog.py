@@ -5,60 +5,41 @@ from __future__ import annotations
 from collections.abc import Sequence
 from functools import cached_property
 from importlib import import_module
-from typing import Final
 
 import click
 
 from trimaran.hooks.commands import Command
 from trimaran.platforms import require_posix
-from trimaran_cli.command_list import GROUPS, LATER_NAMES, POSIX_ONLY
+from trimaran_cli.abbreviations import expand_prefix
+from trimaran_cli.command_list import GROUPS, POSIX_ONLY
 
-#: `trimaran builtin:top` runs the built-in command even if a plugin has its name.
-_BUILTIN: Final = "builtin:"
+_BUILTIN = {command.name: command for group in GROUPS.values() for command in group}
 
 
 class Catalog:
-    """Imports other plugins only for a name that they may have, or to list all commands."""
+    """Imports other plugins only for a name that runs no built-in command, or to list all commands."""
 
     def __init__(self, *, quiet: bool) -> None:
         self._quiet = quiet
-        self._warnings: list[str] = []
-        self._builtin = {command.name: command for group in GROUPS.values() for command in group}
-        self._original = {name: each for name, each in self._builtin.items() if name not in LATER_NAMES}
 
     def find(self, name: str) -> Command | None:
-        """A name can be shortened if it is unambiguous: `compact` is `compaction`.
+        """As in etcdctl, a name can be shortened if it is unambiguous: `compact` is `compaction`."""
+        return _match(name, _BUILTIN) or _match(name, self.all)
 
-        The original commands come first, then those of plugins, then the later built-in ones. So an upgrade does not
-        change what an existing script runs: `t` is still `txn`, and a plugin's `top` is still that plugin's.
-        """
-        if name.startswith(_BUILTIN):
-            return self._builtin.get(name.removeprefix(_BUILTIN))
-        if name in self._original:
-            return self._original[name]
-        matches = _starting_with(name, self._original)
-        if len(matches) == 1:
-            return matches[0]
-        if name in self._builtin:
-            return self._added.get(name, self._builtin[name])
-        matches = matches or _starting_with(name, self._added) or _starting_with(name, self._builtin)
-        return self.all.get(name, matches[0] if len(matches) == 1 else None)
-
-    @cached_property
+    @property
     def all(self) -> dict[str, Command]:
-        """Also prints the warnings about plugins."""
-        commands = self._builtin | self._added
-        for text in () if self._quiet else self._warnings:
-            click.echo(f"Warning: {text}", err=True)
-        return commands
+        return _BUILTIN | self._added
 
-    def groups(self) -> dict[str, list[Command]]:
+    def groups(self) -> dict[str, Sequence[Command]]:
         """All commands, by their heading in the help."""
-        groups = {heading: [each for each in group if self.all[each.name] is each] for heading, group in GROUPS.items()}
-        return groups | ({"Commands from plugins": list(self._added.values())} if self._added else {})
+        groups: dict[str, Sequence[Command]] = dict(GROUPS)
+        if self._added:
+            groups["Commands from plugins"] = list(self._added.values())
+        return groups
 
     @cached_property
     def _added(self) -> dict[str, Command]:
+        """The commands of other plugins. Prints a warning for each one that cannot be used."""
         from trimaran.hooks.discovery import COMMANDS, installed  # only now, because it imports pluggy
         from trimaran_cli import builtin
 
@@ -67,23 +48,21 @@ class Catalog:
             try:
                 declared = declared_commands(plugin)
             except Exception as error:  # importing a plugin can raise anything
-                self._warnings.append(f"plugin {plugin!r} is ignored: {error}")
+                self._warn(f"plugin {plugin!r} is ignored: {error}")
                 continue
             for command in declared:
-                self._add(added, command, plugin)
+                taken = _match(command.name, _BUILTIN) or added.get(command.name)
+                if taken:
+                    self._warn(
+                        f"command {command.name!r} of plugin {plugin!r} is ignored: that name runs {taken.name!r}"
+                    )
+                else:
+                    added[command.name] = command
         return added
 
-    def _add(self, added: dict[str, Command], command: Command, plugin: str) -> None:
-        name = command.name
-        taken = self._original.get(name) or added.get(name)
-        others = [taken] if taken else _starting_with(name, self._original)
-        subject = f"command {name!r} of plugin {plugin!r}"
-        if len(others) == 1:
-            self._warnings.append(f"{subject} is ignored: that name runs {others[0].name!r}")
-            return
-        added[name] = command
-        if name in self._builtin:
-            self._warnings.append(f"{subject} hides the built-in one: run that as `trimaran {_BUILTIN}{name}`")
+    def _warn(self, text: str) -> None:
+        if not self._quiet:
+            click.echo(f"Warning: {text}", err=True)
 
 
 def load_command(command: Command) -> click.Command:
@@ -101,8 +80,8 @@ def load_command(command: Command) -> click.Command:
     return loaded
 
 
-def _starting_with(prefix: str, commands: dict[str, Command]) -> list[Command]:
-    return [command for name, command in commands.items() if name.startswith(prefix)]
+def _match(name: str, commands: dict[str, Command]) -> Command | None:
+    return commands.get(expand_prefix(name, commands))
 
 
 def declared_commands(plugin: str) -> Sequence[Command]:

@@ -125,23 +125,6 @@ GROUPS: Final = {
         Command("completion", "Print the completion script for SHELL.", "trimaran_cli.ctl.completion:completion"),
     ),
 }
-#: Names added after the commands hook was released. They yield to the plugins and abbreviations that were in use then.
-LATER_NAMES: Final = frozenset(
-    {
-        "backup",
-        "dead-letter",
-        "doctor",
-        "export",
-        "forget",
-        "history",
-        "import",
-        "list",
-        "ls",
-        "revert",
-        "salvage",
-        "top",
-    }
-)
 #: These commands do not just talk to a server, so Windows lacks them.
 POSIX_ONLY: Final = frozenset({
     "backup", "cluster", "config", "console", "encryption", "forget", "key", "keygen", "migrate", "plugin", "plugins",

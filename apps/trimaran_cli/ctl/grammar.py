@@ -15,6 +15,7 @@ from typing import Any, TypeVar
 import click
 
 from trimaran.platforms import is_broken_pipe
+from trimaran_cli.abbreviations import expand_prefix
 from trimaran_cli.ctl.exits import EXIT_ERROR, EXIT_SIGINT, EXIT_SIGPIPE, bad_args
 from trimaran_cli.ctl.values import GoBool
 from trimaran_cli.wrapping import WrappingGroup
@@ -94,12 +95,6 @@ class CtlGroup(WrappingGroup):
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         return super().get_command(ctx, expand_prefix(cmd_name, self.list_commands(ctx)))
-
-
-def expand_prefix(name: str, names: Sequence[str]) -> str:
-    """The one of `names` that starts with `name`, as in etcdctl; `name` itself if none or several do."""
-    found = [each for each in names if each.startswith(name)]
-    return found[0] if name not in names and len(found) == 1 else name
 
 
 def to_click_syntax(params: Sequence[click.Parameter], args: Sequence[str]) -> list[str]:

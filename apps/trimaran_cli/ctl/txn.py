@@ -12,13 +12,14 @@ from typing import Any, TypeVar
 import click
 
 from trimaran.api import messages as pb
+from trimaran_cli.abbreviations import expand_prefix
 from trimaran_cli.ctl.calls import ask
 from trimaran_cli.ctl.delete import delete, delete_request
 from trimaran_cli.ctl.exits import EXIT_INVALID_INPUT, Failed, bad_args
 from trimaran_cli.ctl.flags import Settings, command
 from trimaran_cli.ctl.get import get, range_request
 from trimaran_cli.ctl.gotext import QUOTED, split_line, unquote
-from trimaran_cli.ctl.grammar import CtlCommand, expand_prefix, flag
+from trimaran_cli.ctl.grammar import CtlCommand, flag
 from trimaran_cli.ctl.printer import show
 from trimaran_cli.ctl.printer_keys import delete_lines, kv_lines, put_lines
 from trimaran_cli.ctl.put import put, put_request

@@ -1,8 +1,7 @@
 """The commands plugin interface: adds subcommands to `trimaran`.
 
 Installing the plugin is enough. `trimaran --help` imports the module with the hook, so that module should import little;
-a command's own module is imported only when the command runs. A plugin cannot replace a built-in command,
-except those that docs/reference/commands.md#command-names lists.
+a command's own module is imported only when the command runs. A plugin cannot replace a built-in command.
 """
 
 from __future__ import annotations

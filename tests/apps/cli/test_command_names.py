@@ -8,7 +8,6 @@ from click.testing import CliRunner
 from trimaran.hooks import discovery
 from trimaran_cli import main
 from trimaran_cli.catalog import Catalog
-from trimaran_cli.command_list import LATER_NAMES
 
 DECLARATION = """
 from trimaran.hooks import hookimpl
@@ -45,29 +44,31 @@ def target(name):
 
 @pytest.mark.parametrize(
     ("typed", "name"),
-    [("t", "txn"), ("do", "downgrade"), ("r", "role"), ("to", "top"), ("hist", "history"), ("l", None)],
+    [
+        *[("compact", "compaction"), ("mem", "member"), ("snap", "snapshot"), ("tx", "txn"), ("hist", "history")],
+        *[("key", "key"), ("plugin", "plugin")],  # also the prefixes of other names
+        *[("t", None), ("l", None), ("builtin:top", None)],
+    ],
 )
-def test_later_commands_do_not_take_over_abbreviations(typed, name):
+def test_only_a_whole_name_or_an_unambiguous_prefix_runs_a_command(typed, name):
     found = Catalog(quiet=False).find(typed)
     assert (found and found.name) == name
 
 
-@pytest.mark.parametrize("name", ["backup", "doctor", "history", "list", "revert", "top"])
-def test_plugin_keeps_a_name_that_became_built_in(install, capsys, name):
-    built_in = target(name)
-    assert built_in.startswith("trimaran_cli.")
-    install(name)
-    assert (target(name), target(f"builtin:{name}")) == ("mine:hello", built_in)
-    assert capsys.readouterr().err == ""
+@pytest.mark.parametrize(("name", "runs"), [("backup", "backup"), ("top", "top"), ("doc", "doctor")])
+def test_plugins_clashing_name_is_refused(install, name, runs):
+    install(name, "hello")
+    assert (target(name), target("hello")) == (target(runs), "mine:hello")
+    assert target(name).startswith("trimaran_cli.")
     helped = CliRunner().invoke(main, ["--help"])
-    assert f"run that as `trimaran builtin:{name}`" in helped.stderr
-    assert re.findall(rf"^  {name} +(.*)", helped.stdout, re.MULTILINE) == ["Greet someone."]
+    assert helped.stderr == f"Warning: command {name!r} of plugin 'mine' is ignored: that name runs {runs!r}\n"
+    assert helped.stdout.count("Greet someone.") == 1
 
 
-def test_plugin_keeps_its_abbreviations_but_not_a_whole_built_in_name(install):
-    install("hello", "doc", "topology")
-    assert [target(typed) for typed in ("h", "doc", "to")] == ["mine:hello"] * 3
-    assert target("top") == "trimaran_cli.ctl.top:top"
+def test_plugins_command_can_be_abbreviated_unless_that_runs_a_built_in_one(install):
+    install("hello", "topology", "l")
+    assert [target(typed) for typed in ("he", "topo", "l")] == ["mine:hello"] * 3
+    assert target("to") == "trimaran_cli.ctl.top:top"
 
 
 def test_help_groups_commands_by_task(install):
@@ -76,4 +77,3 @@ def test_help_groups_commands_by_task(install):
     groups = {heading: [line.split()[0] for line in lines.splitlines()] for heading, lines in sections}
     assert {"doctor", "top", "list"} <= set(groups["Diagnose problems"])
     assert groups["Commands from plugins"] == ["hello"]
-    assert {name for names in groups.values() for name in names} > LATER_NAMES
