@@ -40,9 +40,8 @@ SILENCE_S = 20.0
 YIELD_S = 20.0
 #: A longer time between two looks was a pause of this process, or of the archive.
 _GAP_S_MAX: Final = 10.0
-#: A store from before 0.7 makes no claim. Writing beside one that was left running would lose writes, so the heartbeats
-#: of this many unclaimed folders are watched too.
-_WATCHED_MAX: Final = 16
+#: The pulse of an archive without a claim. It is not empty, because a tenure has that for no pulse.
+_UNCLAIMED: Final = "None"
 DISPLACED: Final = (
     "another store has taken over the backup {}. Stop all processes that have this store open; its next start moves its "
     "data aside, and restores the newer data"
@@ -183,15 +182,15 @@ class Ownership:
     def _owner(self, root: Root) -> _Owner:
         own = self.tenure.folder_id
         claim = next((each for each in reversed(root.claims) if each.folder_id != own), None)
-        claimed = claim and root.folders.get(claim.folder_id)
-        older = [each for each in root.after_last_claim()[-_WATCHED_MAX:] if each.id != own]
-        watched = [claimed, *older] if claimed else older
-        heads = [_heartbeat(self.destination.folder(str(each))) for each in watched]
-        seconds = [head.end.second for head in heads if head]
-        # If the archive has vanished, its owner may be about to create it again.
-        has_closed = not older and (seconds == [root.closed.get(claim)] if claim else not self._has_seen_owner)
-        folder = f"{self.destination}{watched[-1] if watched else claim or ''}"
-        return _Owner(folder, " ".join(map(str, [claim, *heads])), has_closed)
+        if claim is None:
+            # If the archive has vanished, its owner may be about to create it again.
+            return _Owner(str(self.destination), _UNCLAIMED, has_closed=not self._has_seen_owner)
+        folder = root.folders.get(claim.folder_id)
+        if folder is None:
+            return _Owner(f"{self.destination}{claim}", str(claim), has_closed=False)
+        head = _heartbeat(self.destination.folder(str(folder)))
+        has_closed = head is not None and head.end.second == root.closed.get(claim)
+        return _Owner(f"{self.destination}{folder}", f"{claim} {head}", has_closed)
 
     def is_outdated(self, root: Root) -> bool:
         """Whether the archive has moved on from the restored point. Sets `newer`.

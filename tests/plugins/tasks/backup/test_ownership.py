@@ -429,8 +429,8 @@ def test_failed_look_does_not_displace_a_store_whose_owner_is_dead(contender, mo
     assert (contender.gate.is_open, contender.is_current) == (True, True)
 
 
-def test_folder_without_a_claim_is_taken_over_only_after_its_silence(tmp_path):
-    """A container of 0.6 may still be writing there."""
+def test_folder_without_a_claim_is_taken_over_immediately(tmp_path):
+    """Release 0.6 has left such archives."""
     with node("old"):
         archived("backup")
         node("new").close()
@@ -438,7 +438,7 @@ def test_folder_without_a_claim_is_taken_over_only_after_its_silence(tmp_path):
     new = ownership.Ownership(
         Directory(tmp_path / "backup"), read_tenure(tmp_path / "new"), Mock(), Mock(), WriteGate()
     )
-    assert new.contend(0) is ownership.Verdict.WAITING
+    assert new.contend(0) is ownership.Verdict.CLAIMED
 
 
 def test_store_that_leaves_its_folder_does_not_hear_itself(contender, tmp_path):
