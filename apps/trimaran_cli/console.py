@@ -35,7 +35,6 @@ from trimaran_etcd.gateway.routes import METRICS, SERVICES_PREFIX, paths
 from trimaran_etcd.gateway.statuses import error_body, http_status, stream_error
 from trimaran_etcd.http1_reader import Head, InvalidRequest, RequestReader
 from trimaran_etcd.http1_writer import CHUNKED, CLOSE, LAST_CHUNK, chunk, response_head
-from trimaran_support.locations import expand_home
 from trimaran_support.socket_paths import socket_address
 
 _LOOPBACK: Final = "127.0.0.1"
@@ -55,7 +54,7 @@ def console(settings: Settings, words: tuple[str, ...], port: int, write: bool) 
 
     It prints an address with a secret token. Anyone on this machine who knows it has this command's access to the store.
     """
-    if len(words) != 1 or not os.path.isdir(directory := os.path.abspath(expand_home(words[0]))):
+    if len(words) != 1 or not os.path.isdir(directory := os.path.abspath(os.path.expanduser(words[0]))):
         bad_args("console expects the directory of a store, such as ./data")
 
     async def serve(client: RemoteClient) -> None:

@@ -7,7 +7,6 @@ from collections.abc import Callable, Collection, Mapping
 from typing import Any, Final
 
 from trimaran.hooks.loader import GivenName
-from trimaran_support.locations import expand_home
 
 
 def is_plain(url: str) -> bool:
@@ -26,7 +25,7 @@ def _turns_off(used: Any, overridden: Any) -> bool:
 def _drops_items(used: Collection[Any], overridden: Collection[Any]) -> bool:
     """Whether `used` lacks an overridden item. An overridden plugin file is not loaded, so it is compared by path."""
     files = [each.source.location for each in used if isinstance(each, GivenName)]
-    return any(item not in used and os.path.abspath(expand_home(str(item))) not in files for item in overridden)
+    return any(item not in used and os.path.abspath(os.path.expanduser(str(item))) not in files for item in overridden)
 
 
 #: By the keyword of a setting: whether the value in use protects less than the overridden one. Both are parsed.

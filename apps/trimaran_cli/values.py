@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import time
 from typing import TYPE_CHECKING, Any
 
@@ -9,7 +10,7 @@ import click
 
 from trimaran_settings import syntax
 from trimaran_settings.syntax import Syntax
-from trimaran_support.locations import expand_home, unexpanded_variable
+from trimaran_support.locations import unexpanded_variable
 from trimaran_support.times import parse_time
 
 if TYPE_CHECKING:
@@ -73,12 +74,12 @@ class UserPath(click.Path):
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
         if mistake := unexpanded_variable(str(value)):
             self.fail(f"{str(value)!r}: {mistake}", param, ctx)
-        return super().convert(expand_home(value), param, ctx)
+        return super().convert(os.path.expanduser(value), param, ctx)
 
 
 class UserFile(click.File):
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
-        return super().convert(expand_home(value) if isinstance(value, str) else value, param, ctx)
+        return super().convert(os.path.expanduser(value) if isinstance(value, str) else value, param, ctx)
 
 
 class TimeType(ParamType):

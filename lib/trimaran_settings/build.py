@@ -23,7 +23,7 @@ from trimaran_settings.plugin_options import (
 )
 from trimaran_settings.syntax import DIRECTORY, MILLISECONDS, parse_retention
 from trimaran_settings.targets import DEFAULTS, Field, Option
-from trimaran_support.locations import expand_home, unexpanded_variable
+from trimaran_support.locations import unexpanded_variable
 
 
 def complete(given: Mapping[str, Any]) -> dict[str, Any]:
@@ -63,7 +63,7 @@ def _with_homes_expanded(config: NodeConfig) -> NodeConfig:
     def expanded(table: str, name: str, value: Any) -> Any:
         if not (str(value).startswith("~") and DeclaredOptions(config).is_named_as_path(table, name, value)):
             return value
-        return expand_home(value) if isinstance(value, str) else Path(expand_home(value))
+        return os.path.expanduser(value) if isinstance(value, str) else Path(os.path.expanduser(value))
 
     options = each_option(config.plugin_options, expanded)
     return config if options == config.plugin_options else replace(config, plugin_options=options)

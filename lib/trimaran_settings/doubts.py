@@ -42,8 +42,6 @@ def doubts(
             yield f"{setting.key} {_LITERAL}"
         elif is_created and values.get(name) and path_mistake(str(values[name])):
             yield f"{setting.key} is used as a local path, but looks like a URL, or has quotes or spaces around it"
-        if is_created and str(values.get(name)).startswith("~/"):
-            yield f'{setting.key} exists in a folder named "~" in the working directory, and is used there: move it'
     for name, value in _plugin_options(values, file, keywords):
         table, _, option = name.rpartition(".")
         is_own = name.count(".") == 2  # otherwise it is in a nested table

@@ -13,7 +13,6 @@ from contextlib import contextmanager
 from typing import Any
 
 from trimaran_settings.model import LOG_LEVELS
-from trimaran_support.locations import expand_home
 from trimaran_support.log_output import LogOutput, stream_output
 
 
@@ -87,7 +86,7 @@ class _Outputs:
 
 
 def _file_output(path: str, notice: Callable[[int], str]) -> LogOutput:
-    path = expand_home(path)
+    path = os.path.expanduser(path)
     file = LogFile(path, stream_output(sys.stderr, notice).write)
     return LogOutput(file.write, notice, may_block=not os.path.isfile(path))
 

@@ -28,7 +28,7 @@ from trimaran_settings.plugin_options import (
     with_order_options,
 )
 from trimaran_settings.selection import selected_declaration
-from trimaran_support.locations import expand_home, joined, path_mistake, without_links
+from trimaran_support.locations import joined, path_mistake, without_links
 
 #: Settings, and options of frontends.
 _LISTEN_URLS: Final = ("listen_client_urls", "listen_client_http_urls", "listen_metrics_urls", "listen_urls")
@@ -111,5 +111,5 @@ def _backup_url(url: str | Path) -> str:
 
 def _absolute(location: str | Path) -> str:
     """Make a path absolute. A URL or a typing error is left for its reader."""
-    text = expand_home(location)
+    text = os.path.expanduser(location)
     return text if path_mistake(text) or os.path.isabs(text) else joined(os.getcwd(), text)

@@ -27,7 +27,6 @@ from trimaran.runtime.base.config import NodeConfig
 from trimaran_settings.model import PLUGIN_KINDS, SETTINGS
 from trimaran_settings.plugin_options import PluginOptions, merged
 from trimaran_settings.syntax import parse_option
-from trimaran_support.locations import expand_home
 
 OWN_PACKAGE: Final = "trimaran"
 _KINDS: Final = {kind.name: kind for kind in KINDS}
@@ -139,7 +138,7 @@ def identify(kind: str, plugin: Any) -> Any:
     if isinstance(plugin, ModuleType):
         source: PluginFile | PluginModule = PluginModule(plugin)
     elif isinstance(plugin, os.PathLike) or (type(plugin) is str and _is_path(kind, plugin)):
-        source = _read(kind, os.path.abspath(expand_home(plugin)))
+        source = _read(kind, os.path.abspath(os.path.expanduser(plugin)))
     else:
         return plugin
     name = Plugins().load_source(_KINDS[kind], source).name

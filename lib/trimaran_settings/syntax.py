@@ -18,7 +18,7 @@ from typing import Any, Final, NamedTuple
 
 from trimaran.api.quantities import parse_duration as parse_duration
 from trimaran.api.quantities import parse_integer
-from trimaran_support.locations import expand_home, stray_characters
+from trimaran_support.locations import stray_characters
 
 _UNITS_S: Final = {"s": 1.0, "m": 60.0, "h": 3600.0}
 _BOOLEANS: Final = {
@@ -121,7 +121,7 @@ def _retention(value: Any) -> float | str:
 
 
 def _file(value: Any) -> str:
-    return expand_home(_text(value))
+    return os.path.expanduser(_text(value))
 
 
 def _path(value: Any) -> Path:

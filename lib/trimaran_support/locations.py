@@ -1,4 +1,4 @@
-"""URLs and paths as people type them: expands `~`, and finds typing errors that would create a local directory.
+"""URLs and paths as people type them: finds typing errors that would create a local directory.
 
 The messages do not repeat the text, because a URL may contain a password.
 """
@@ -32,7 +32,7 @@ def has_variable(text: str) -> bool:
 def unexpanded_variable(path: str) -> str | None:
     """What is wrong with a path that has a variable, unless the file or directory with that name exists."""
     for found in _VARIABLE.finditer(path):
-        if not os.path.lexists(expand_home(path[: found.end()] + path[found.end() :].partition("/")[0])):
+        if not os.path.lexists(os.path.expanduser(path[: found.end()] + path[found.end() :].partition("/")[0])):
             return "it has a variable that was not expanded: write its value, or create the path if that is its name"
     return None
 
@@ -57,12 +57,6 @@ def path_mistake(text: str) -> str | None:
     return stray_characters(text) or (
         like_a_url if _LIKE_A_URL.match(os.path.splitdrive(text)[1]) else unexpanded_variable(text)
     )
-
-
-def expand_home(path: str | os.PathLike[str]) -> str:
-    """Expand a leading `~` or `~user`, unless the path exists as written: releases before 0.5 took it literally."""
-    text = os.fspath(path)
-    return os.path.expanduser(text) if text.startswith("~") and not os.path.lexists(text) else text
 
 
 def joined(directory: str, path: str) -> str:

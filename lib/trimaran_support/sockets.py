@@ -30,7 +30,7 @@ from trimaran_support.connecting import connect_any
 from trimaran_support.dial_errors import DialFailed
 from trimaran_support.framing import HttpRequestServed
 from trimaran_support.keepalive import enable_keepalive
-from trimaran_support.locations import expand_home, joined
+from trimaran_support.locations import joined
 from trimaran_support.resolver import Resolver
 from trimaran_support.socket_paths import socket_address
 
@@ -74,7 +74,7 @@ def host_and_port(url: str) -> tuple[str, int]:
 
 def path_of(url: str) -> str:
     """The file of a unix:// URL. As in etcd, a host is the beginning of a relative path."""
-    return expand_home(url.partition("://")[2])
+    return os.path.expanduser(url.partition("://")[2])
 
 
 def address_of(host: str, port: int) -> str:

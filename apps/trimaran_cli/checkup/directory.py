@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from pathlib import Path
 from typing import Final
 
@@ -12,14 +13,13 @@ from trimaran.platforms import IS_WINDOWS
 from trimaran_cli.ctl.flags import Settings
 from trimaran_diagnostics.checkup.facts import Facts
 from trimaran_diagnostics.checkup.rules import Finding, Severity, unlisted_endpoints
-from trimaran_support.locations import expand_home
 
 DIRECTORY: Final = "directory"
 
 
 def check_directory(settings: Settings, facts: Facts) -> tuple[list[Finding], list[str]]:
     """The findings, and what could not be checked."""
-    certificate = Path(expand_home(settings.cert)).absolute()
+    certificate = Path(os.path.expanduser(settings.cert)).absolute()
     if IS_WINDOWS or not certificate.match("client/root.crt"):
         return [], []
     # Only now, because these load the server's modules.

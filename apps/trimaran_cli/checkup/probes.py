@@ -5,6 +5,7 @@ Each function raises ProbeFailed with the reason, and ends within `timeout_s`.
 
 from __future__ import annotations
 
+import os
 import ssl
 import time
 from collections.abc import AsyncIterator
@@ -22,7 +23,6 @@ from trimaran_diagnostics.checkup.facts import Certificate, Clock
 from trimaran_diagnostics.checkup.readings import Metrics
 from trimaran_support.addresses import Address, look_up
 from trimaran_support.dial_errors import DialFailed, describe_error
-from trimaran_support.locations import expand_home
 
 #: With `--metrics extensive`, etcd sends about 1 MB.
 _BODY_BYTES_MAX: Final = 32 * 1024 * 1024
@@ -109,7 +109,7 @@ async def presented_certificate(url: str, unverified: ssl.SSLContext, timeout_s:
 
 def certificate_in(flag: str, path: str) -> Certificate:
     try:
-        return _certificate(f"of {flag}", Path(expand_home(path)).read_bytes())
+        return _certificate(f"of {flag}", Path(os.path.expanduser(path)).read_bytes())
     except OSError as error:
         raise ProbeFailed(describe_error(error)) from error
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import shlex
 from pathlib import Path
 
@@ -11,7 +12,6 @@ from trimaran.api.errors import ApiError, PermissionDenied, UserEmpty
 from trimaran_cli.ctl.flags import current_endpoints
 from trimaran_cli.ctl.printer_keys import printable
 from trimaran_client.remote.endpoint import is_directory
-from trimaran_support.locations import expand_home
 
 
 def profile_step(error: ApiError) -> str:
@@ -24,7 +24,7 @@ def profile_step(error: ApiError) -> str:
         return ""
     import tomllib  # only now, so that commands start faster
 
-    folder = Path(expand_home(endpoints[0])).resolve().parent
+    folder = Path(os.path.expanduser(endpoints[0])).resolve().parent
     try:
         settings = tomllib.loads((folder / "member.toml").read_text(encoding="utf-8-sig"))
         url = settings["members"][settings["name"]]["client-urls"].partition(",")[0]

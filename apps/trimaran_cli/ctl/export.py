@@ -26,7 +26,6 @@ from trimaran_cli.interrupts import unwinding_on_signals
 from trimaran_client.client import Client
 from trimaran_client.recipes.snapshot import part_file_for
 from trimaran_client.scanning import Pages
-from trimaran_support.locations import expand_home
 
 
 @command("export", words="PREFIX [FILE]")
@@ -48,7 +47,7 @@ def export(settings: Settings, words: tuple[str, ...], rev: int | None, at: str 
             count, summary = run_pinned(
                 settings, rev, at, lambda client, revision: _write(client, prefix, revision, file)
             )
-            if not count and name != "-" and _has_keys(Path(expand_home(name))):
+            if not count and name != "-" and _has_keys(Path(os.path.expanduser(name))):
                 step = "check the prefix; to export no keys, delete the file first"
                 raise Failed(f"no key begins with {printable(prefix)}, so {name} was not replaced", EXIT_ERROR, step)
     except OSError as error:
@@ -97,7 +96,7 @@ def _is_stream(path: Path) -> bool:
 
 @contextmanager
 def _output(name: str) -> Iterator[IO[bytes]]:
-    path = Path(expand_home(name))
+    path = Path(os.path.expanduser(name))
     if name == "-":
         yield sys.stdout.buffer
     elif _is_stream(path):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import os
 import secrets
 import sqlite3
 import sys
@@ -19,7 +20,6 @@ from trimaran_cli.ctl.progress import counting
 from trimaran_client.scanning import PAGE_BYTES
 from trimaran_client.undo.spool import Spool
 from trimaran_client.values import KeyValue
-from trimaran_support.locations import expand_home
 
 #: Its rows are named tuples as plain ones.
 Rows: TypeAlias = Spool[tuple[Any, ...]]
@@ -41,7 +41,7 @@ def copy_file(name: str, spool: Rows) -> int:
 def _read(name: str) -> Iterator[KeyValue]:
     shown = "standard input" if name == "-" else name
     try:
-        with nullcontext(sys.stdin.buffer) if name == "-" else Path(expand_home(name)).open("rb") as file:
+        with nullcontext(sys.stdin.buffer) if name == "-" else Path(os.path.expanduser(name)).open("rb") as file:
             reader = JsonReader(file)
             try:
                 yield from _unique_keys(reader)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
@@ -20,7 +21,6 @@ from trimaran_cli.ctl.grammar import CtlGroup, flag
 from trimaran_cli.ctl.member_names import find_member
 from trimaran_cli.ctl.printer import Table, show
 from trimaran_cli.ctl.printer_json import in_hex
-from trimaran_support.locations import expand_home
 
 _HEADINGS = ("ID", "Status", "Name", "Peer Addrs", "Client Addrs", "Is Learner")
 _Changed: TypeAlias = pb.MemberRemoveResponse | pb.MemberUpdateResponse | pb.MemberPromoteResponse
@@ -102,7 +102,7 @@ def remove(settings: Settings, words: tuple[str, ...]) -> None:
     from trimaran_host.shared.profile import is_profile
 
     _change(settings, _only(words), "Remove", pb.MemberRemoveRequest(), pb.MemberRemoveResponse, "removed from")
-    certificate = Path(expand_home(settings.cert))
+    certificate = Path(os.path.expanduser(settings.cert))
     if certificate.name == "root.crt" and is_profile(certificate.parent):
         click.echo(_REJOINS, err=True)
 

@@ -42,7 +42,6 @@ from trimaran_cli.values import Parsed, PluginOption, UserPath
 from trimaran_settings.config_file import CONFIG_DIR
 from trimaran_settings.model import SETTINGS
 from trimaran_settings.plugin_options import PluginOptions, overlaid, with_option_flags, with_order_options
-from trimaran_support.locations import expand_home
 from trimaran_support.s3_url import SCHEME
 from trimaran_tools.snapshot_file import RestoreError
 
@@ -55,9 +54,9 @@ def backup_location(text: str) -> str:
     is_s3 = re.fullmatch(r"s3://[\w.-]+(/.*)?", text)
     if not text or not text.isprintable() or (":/" in text and not is_s3):
         raise ValueError(f"{text!r} is neither a directory nor s3://BUCKET/PREFIX")
-    if expand_home(text).startswith("~"):
+    if os.path.expanduser(text).startswith("~"):
         raise ValueError(f"the home directory in {text!r} is unknown: pass an absolute path")
-    return text if is_s3 else str(Path(expand_home(text)).absolute())
+    return text if is_s3 else str(Path(os.path.expanduser(text)).absolute())
 
 
 def _plugin_flag(name: str, text: str, **options: Any) -> Callable[[F], F]:

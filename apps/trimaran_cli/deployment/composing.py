@@ -30,7 +30,6 @@ from trimaran_settings.model import BACKUP, SETTINGS
 from trimaran_settings.plugin_files import given_plugins
 from trimaran_settings.plugin_options import OPTION_KINDS, PluginOptions, each_option, with_token_options
 from trimaran_settings.selection import check_options
-from trimaran_support.locations import expand_home
 from trimaran_support.temporary import temporary_folder
 from trimaran_tools.fill_log import open_new_log
 
@@ -110,7 +109,7 @@ def _with_plugin_files(inputs: Mapping[str, str], config: NodeConfig) -> dict[st
 
 def _anchored(path: str) -> str:
     is_relative = path and not path.startswith(CONFIG_DIR) and "://" not in path
-    return os.path.abspath(expand_home(path)) if is_relative else path
+    return os.path.abspath(os.path.expanduser(path)) if is_relative else path
 
 
 @contextmanager

@@ -25,7 +25,6 @@ from trimaran_host.shared.participant import POLL_S, Participant
 from trimaran_host.shared.plan import Plan, is_config_file, make_plan
 from trimaran_host.shared.profile import is_profile
 from trimaran_host.shared.run_directory import RunDirectory
-from trimaran_support.locations import expand_home
 
 
 @contextmanager
@@ -33,7 +32,9 @@ def head_start(location: str | os.PathLike[str] | None) -> Iterator[None]:
     """Start the host early, if `location` is a closed store's directory. The block must open it without settings."""
     with ExitStack() as stack:
         with suppress(OSError, StartupError):
-            if location is not None and not (is_config_file(path := expand_home(location)) or is_profile(Path(path))):
+            if location is not None and not (
+                is_config_file(path := os.path.expanduser(location)) or is_profile(Path(path))
+            ):
                 _start(make_plan(location, {}), stack)  # a URL raises ConfigError
         yield
 

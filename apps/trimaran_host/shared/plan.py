@@ -20,13 +20,12 @@ from typing import Any, Final
 import trimaran
 from trimaran.disk.datadir import is_used
 from trimaran.platforms import require_posix
-from trimaran_client.log_relay import LOG
 from trimaran_host.shared.other_folders import refuse_other_folder
 from trimaran_host.shared.profile import FILE, SCHEME, is_profile
 from trimaran_host.shared.run_directory import RunDirectory
 from trimaran_host.shared.terms import LOG_SETTINGS, PLUGIN_CODE, Terms
 from trimaran_settings.file_names import has_config_name
-from trimaran_support.locations import expand_home, path_mistake
+from trimaran_support.locations import path_mistake
 
 
 class DefaultTimeout(float):
@@ -69,7 +68,7 @@ def make_plan(location: str | os.PathLike[str] | None, keywords: Mapping[str, An
     if "data_dir" in keywords:
         _check_directory(keywords)
     if keywords.keys() == {"data_dir"}:
-        refuse_other_folder(data_dir := Path(expand_home(keywords["data_dir"])))
+        refuse_other_folder(data_dir := Path(os.path.expanduser(keywords["data_dir"])))
         return Plan(Path(os.path.realpath(data_dir)), Terms(trimaran.__version__, {}))
     # Only now, because they load the interfaces of all plugins.
     from trimaran_host.shared.settings import comparable, pickled, plugin_versions
@@ -78,7 +77,7 @@ def make_plan(location: str | os.PathLike[str] | None, keywords: Mapping[str, An
 
     resolved, given = resolve(keywords), without_file(keywords)
     if "data_dir" not in keywords:
-        _check_relative(Path(expand_home(keywords["config_file"])), resolved.config.data_dir)
+        _check_relative(Path(os.path.expanduser(keywords["config_file"])), resolved.config.data_dir)
     if resolved.config.order == "raft":  # the start checks any order, but only after this process has left files
         refuse_other_folder(resolved.config.data_dir)
     settings, code = pickled((with_absolute_paths(given, resolved.config), resolved.ignored, resolved.doubtful))
@@ -98,8 +97,8 @@ def _with_location(location: str | os.PathLike[str] | None, keywords: Mapping[st
         if not keywords.keys() & {"data_dir", "config_file"}:
             raise TypeError("the store's location is missing: pass a directory, a configuration file or a URL")
         return dict(keywords)
-    name = "config_file" if is_config_file(expand_home(location)) else "data_dir"
-    if name == "config_file" and (file := Path(expand_home(location))).name == FILE and is_profile(file.parent):
+    name = "config_file" if is_config_file(os.path.expanduser(location)) else "data_dir"
+    if name == "config_file" and (file := Path(os.path.expanduser(location))).name == FILE and is_profile(file.parent):
         raise trimaran.ConfigError(f"{file} belongs to a client profile: pass {SCHEME}{file.parent}")
     if name in keywords:
         raise TypeError(f"pass either the location or {name}, not both")
@@ -108,7 +107,7 @@ def _with_location(location: str | os.PathLike[str] | None, keywords: Mapping[st
 
 def _check_directory(keywords: Mapping[str, Any]) -> None:
     """Reject mistakes in `data_dir` that would silently create an empty store."""
-    text = expand_home(keywords["data_dir"])
+    text = os.path.expanduser(keywords["data_dir"])
     if _POSTGRESQL.match(text):
         raise trimaran.ConfigError(
             'a PostgreSQL URL is not a location: pass a file such as member.toml, with order = "postgresql" and this URL '
@@ -125,8 +124,6 @@ def _check_directory(keywords: Mapping[str, Any]) -> None:
     file = Path(text, "member.toml")
     if "config_file" not in keywords and os.path.exists(file) and not is_used(file.parent):
         raise trimaran.ConfigError(f"{text} has a member's configuration, but no data: open {file} instead")
-    if text.startswith("~/"):
-        LOG.warning('%s exists in a folder named "~" in the working directory, and is used there: move it', text)
 
 
 def _check_relative(file: Path, data_dir: Path) -> None:

@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 
 import trimaran
 from trimaran_host.shared.profile_script import ENDPOINTS, sets_endpoints, variables_of
-from trimaran_support.locations import expand_home, path_mistake
+from trimaran_support.locations import path_mistake
 from trimaran_support.text import NotTextError, text_of
 
 SCHEME: Final = "profile://"
@@ -36,7 +36,7 @@ def read_profile(location: str) -> Profile:
     if mistake := path_mistake(text):
         raise trimaran.ConfigError(f"invalid folder after {SCHEME}: {mistake}")
     # Links are kept, because a mounted secret is renewed by replacing them.
-    file = Path(expand_home(text), FILE).absolute()
+    file = Path(os.path.expanduser(text), FILE).absolute()
     if file.parent.name == FILE and os.path.isfile(file.parent):
         raise trimaran.ConfigError(f"{SCHEME} takes a profile's folder: remove /{FILE} from its end")
     try:

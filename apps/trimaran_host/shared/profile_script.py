@@ -7,6 +7,7 @@ change that, and is not a plain assignment, is refused. Other lines are skipped.
 from __future__ import annotations
 
 import math
+import os
 import re
 import shlex
 from contextlib import suppress
@@ -14,7 +15,6 @@ from pathlib import Path
 from typing import Final
 
 import trimaran
-from trimaran_support.locations import expand_home
 
 ENDPOINTS: Final = "ETCDCTL_ENDPOINTS"
 _USED: Final = "ETCDCTL_(?:ENDPOINTS|CACERT|CERT|KEY)"
@@ -121,5 +121,5 @@ def _value(name: str, rest: str) -> str:
     with suppress(ValueError):  # an unclosed quote, or several words
         [word] = _words(rest.rstrip().removesuffix(";")) or [""]
         if not re.search("[$`]", value := _OWN_FOLDER.sub("", word)):
-            return expand_home(value)
+            return os.path.expanduser(value)
     raise ValueError(f"{name} must have a plain value, without variables or commands")

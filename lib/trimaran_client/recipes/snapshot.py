@@ -26,7 +26,6 @@ from trimaran_client.backend import CallOptions
 from trimaran_client.client import Client
 from trimaran_client.kinds import async_only
 from trimaran_support.key_report import STATUS_PATH, KeyReport
-from trimaran_support.locations import expand_home
 
 T = TypeVar("T")
 
@@ -244,7 +243,7 @@ class _Part:
 
     def __init__(self, target: str | Path, encoder: SnapshotEncoder | None = None) -> None:
         self._encoder = encoder
-        self.target = Path(expand_home(target))
+        self.target = Path(os.path.expanduser(target))
         self.checksum = _Checksum()
         self._lock = threading.Lock()
         self._discarded = False

@@ -6,8 +6,6 @@ import os
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from trimaran_support.locations import expand_home
-
 if TYPE_CHECKING:
     import ssl
 
@@ -54,7 +52,9 @@ class CertificateFiles:
         verify: bool = True,
     ) -> None:
         # The program may change its working directory. Links are not resolved, because a renewal may replace them.
-        self._files = [Path(expand_home(each)).absolute() if each else None for each in (ca_file, cert_file, key_file)]
+        self._files = [
+            Path(os.path.expanduser(each)).absolute() if each else None for each in (ca_file, cert_file, key_file)
+        ]
         self._verify = verify
         self._context: ssl.SSLContext | None = None
         self._contents: list[bytes | None] = []

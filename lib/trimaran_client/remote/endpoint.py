@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 from urllib.parse import urlsplit
 
 from trimaran.platforms import require_posix
-from trimaran_support.locations import expand_home, stray_characters
+from trimaran_support.locations import stray_characters
 
 PORT_DEFAULT: Final = 2379
 #: Where the host of a shared store listens, in its data directory.
@@ -74,7 +74,7 @@ def parse_endpoint(text: str, *, requires_tls: bool = False) -> ServerEndpoint:
     """Raises ValueError that names the URL and the problem. With `requires_tls`, `host:port` is https, and http is refused."""
     if is_directory(text):
         require_posix("a store in a directory")
-        directory = Path(expand_home(text)).absolute()
+        directory = Path(os.path.expanduser(text)).absolute()
         return ServerEndpoint(str(directory), False, "localhost", 0, str(directory / DIRECTORY_SOCKET), "localhost")
     if any(char.isspace() or not char.isprintable() for char in text):
         raise ValueError(f"endpoint {text!r} contains a space or control character")
@@ -104,7 +104,7 @@ def _unix(text: str, scheme: str, rest: str) -> ServerEndpoint:
     if not path.strip("/"):
         raise ValueError(f"endpoint {text!r} contains no socket path; use {scheme}:///path/of/the.socket")
     name = path.rpartition("/")[2].partition(":")[0] or "localhost"
-    return ServerEndpoint(f"{scheme}://{path}", scheme == "unixs", name, 0, expand_home(path), "localhost")
+    return ServerEndpoint(f"{scheme}://{path}", scheme == "unixs", name, 0, os.path.expanduser(path), "localhost")
 
 
 def _network(text: str, scheme: str, url: str) -> ServerEndpoint:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 from collections.abc import Iterator, Mapping
 from importlib.util import find_spec
 from pathlib import Path
@@ -12,7 +13,6 @@ from trimaran.hooks.policy import AdmissionCheck, PolicyContext, Request
 from trimaran_schema import keywords
 from trimaran_schema.options import SchemaOptions
 from trimaran_schema.workers import Workers
-from trimaran_support.locations import expand_home
 from trimaran_support.prefixes import PrefixTable
 from trimaran_support.text import NotTextError, text_of
 
@@ -75,7 +75,7 @@ def _schema_text(prefix: str, schema: str | Path | Mapping[str, Any]) -> str:
         except TypeError as error:
             raise ValueError(f"{where} is not JSON: {error}") from error
     try:
-        return text_of(Path(expand_home(schema)).read_bytes())
+        return text_of(Path(os.path.expanduser(schema)).read_bytes())
     except OSError as error:
         raise ValueError(f"cannot read {schema}, {where}: {error.strerror or error}") from error
     except NotTextError as error:

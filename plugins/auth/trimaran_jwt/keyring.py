@@ -19,7 +19,6 @@ from trimaran_jwt.ed25519 import Ed25519
 from trimaran_jwt.options import JwtOptions
 from trimaran_jwt.signing import BadKeyError, KeyKind, Private, Public, Sign, Verify
 from trimaran_support.key_files import exposure
-from trimaran_support.locations import expand_home
 from trimaran_support.text import encoding_note
 
 #: An RSA key of 16384 bits takes 13 KiB as PEM.
@@ -90,7 +89,7 @@ def _private(kind: KeyKind, options: JwtOptions, log: Logger) -> Private | None:
     if not options.priv_key:
         return None
     content, mode = _content("priv_key", options.priv_key)
-    if advice := exposure(expand_home(options.priv_key)):
+    if advice := exposure(os.path.expanduser(options.priv_key)):
         log.warning("auth_key_open_to_others", path=options.priv_key, mode=f"{mode:04o}", advice=advice)
     try:
         return kind.private(content)
@@ -119,7 +118,7 @@ def _public(kind: KeyKind, option: str, path: str) -> Public:
 def _content(option: str, path: str) -> tuple[bytes, int]:
     """The file's content and its mode."""
     try:
-        with open(expand_home(path), "rb") as file:
+        with open(os.path.expanduser(path), "rb") as file:
             mode = stat.S_IMODE(os.fstat(file.fileno()).st_mode)
             content = file.read(_FILE_BYTES_MAX + 1)
     except (OSError, ValueError) as error:

@@ -22,7 +22,6 @@ from trimaran.failures import reason_of
 from trimaran.hooks.frontend import FrontendError, TlsFiles
 from trimaran.hooks.log import Logger
 from trimaran_etcd.client_tls import ClientTls, TlsRules
-from trimaran_support.locations import expand_home
 from trimaran_support.sockets import ANY_HOST, NO_SUCH_ADDRESS, bind_file, ipv6_ports
 from trimaran_support.tls_files import TlsFileError
 
@@ -134,7 +133,7 @@ def _open(url: str, tls: ClientTls | None, ipv6_taken: set[int], file_mode: int)
     secure = tls if parts.scheme in ("https", "unixs") else None
     try:
         if parts.scheme.startswith("unix"):
-            return [_open_unix(url, expand_home(url.partition(":")[2].removeprefix("//")), secure, file_mode)]
+            return [_open_unix(url, os.path.expanduser(url.partition(":")[2].removeprefix("//")), secure, file_mode)]
         if parts.path not in ("", "/") or parts.query or parts.username:
             raise FrontendError(f"{url}: only scheme, host and port are allowed")
         return _open_tcp(parts.scheme, parts.hostname or "", PORT_DEFAULT if port is None else port, secure, ipv6_taken)

@@ -44,16 +44,20 @@ def test_node_client_and_commands_agree(home):
     assert not Path("~").exists()
 
 
-def test_store_in_a_folder_named_tilde_is_still_found(home, caplog):
+def test_folder_named_tilde_does_not_change_the_meaning(home):
+    Path("~/data").mkdir(parents=True)
+    assert resolve({"data_dir": "~/data"}).config.data_dir == home / "data"
+
+
+@pytest.mark.parametrize("opener", [trimaran.open_node_blocking, trimaran.open_store_blocking])
+def test_dot_before_the_tilde_keeps_it_literal(home, opener):
     with trimaran.open_node_blocking(data_dir=Path.cwd() / "~" / "data") as node:
         node.put("k", b"v")
-    with trimaran.open_node_blocking(data_dir="~/data") as node:
-        assert node.get("k").value == b"v"
-    assert 'a folder named "~"' in caplog.text
-
-
-def test_dot_before_the_tilde_keeps_it_literal(home):
-    assert resolve({"data_dir": "./~/data"}).config.data_dir.absolute() == Path.cwd() / "~" / "data"
+    with opener(data_dir="./~/data") as store:
+        assert store.get("k").value == b"v"
+    assert CliRunner().invoke(main, ["get", "k", "--endpoints", "./~/data"]).stdout == "k\nv\n"
+    assert CliRunner().invoke(main, ["check", "./~/data"]).exit_code == 0
+    assert not list(home.iterdir())
 
 
 def test_backup_inside_the_data_directory_is_refused(home):

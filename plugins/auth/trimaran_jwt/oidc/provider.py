@@ -6,6 +6,7 @@ Source: OpenID Connect Discovery 1.0, 4; RFC 7517 (key sets).
 
 from __future__ import annotations
 
+import os
 import re
 import ssl
 from collections.abc import Mapping
@@ -21,7 +22,6 @@ from trimaran_jwt.compact import read_object
 from trimaran_jwt.keyring import Keyring, key_kind_for
 from trimaran_jwt.oidc.options import OidcOptions, is_local, is_trusted_url
 from trimaran_jwt.signing import BadKeyError, Public, Verify
-from trimaran_support.locations import expand_home
 from trimaran_support.text import NotTextError, text_of
 
 DISCOVERY: Final = "/.well-known/openid-configuration"
@@ -132,7 +132,7 @@ class Provider:
         if not options.token_file or not (is_vouched_for or parts[:2] == urlsplit(options.issuer)[:2]):
             return ""
         try:
-            token = text_of(Path(expand_home(options.token_file)).read_bytes()).strip()
+            token = text_of(Path(os.path.expanduser(options.token_file)).read_bytes()).strip()
         except NotTextError as error:
             raise ProviderError(f"token_file {options.token_file} {error}") from error
         except (OSError, ValueError) as error:
