@@ -8,6 +8,7 @@ from trimaran_testing.frontend import CallError as CallError
 from trimaran_testing.frontend import FrontendCall as FrontendCall
 from trimaran_testing.frontend import FrontendContract as FrontendContract
 from trimaran_testing.frontend import Wire as Wire
+from trimaran_testing.frozen_time import keep_timers_running as keep_timers_running
 from trimaran_testing.kernel import KernelContract as KernelContract
 from trimaran_testing.order import ConsensusContract as ConsensusContract
 from trimaran_testing.order import SharedLogContract as SharedLogContract

@@ -12,7 +12,7 @@ Nothing registers itself with pytest, so other test suites are not affected. The
 ports, and logs go to `logging` as "trimaran". The server runs in a thread of the test process: it
 starts in a fraction of a second, and child processes can connect to it as to any other server.
 `trimaran_store` is on disk, and has a process of its own; a cluster is on disk too, and the other
-stores are in memory.
+stores are in memory. While a fixture is in use, the timers of async clients keep running under freezegun.
 """
 
 from __future__ import annotations
@@ -33,6 +33,7 @@ from trimaran_host.shared.blocking import open_store_blocking
 from trimaran_testing.backends import chosen as chosen
 from trimaran_testing.backends import chosen_settings
 from trimaran_testing.failover import AsyncioTestCluster, BlockingTestCluster, open_cluster_blocking
+from trimaran_testing.frozen_time import keep_timers_running
 
 _ANY_PORT = "http://127.0.0.1:0"
 
@@ -76,7 +77,10 @@ def trimaran_server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Trimar
                 assert client.put("k", b"v").revision > 1
     """
     folder = tmp_path_factory.mktemp("trimaran")
-    with open_node_blocking(data_dir=folder / "data", storage="memory", listen_client_urls=[_ANY_PORT]) as client:
+    with (
+        keep_timers_running(),
+        open_node_blocking(data_dir=folder / "data", storage="memory", listen_client_urls=[_ANY_PORT]) as client,
+    ):
         yield TrimaranServer(client.client_urls[0], client)
 
 
@@ -107,7 +111,7 @@ def trimaran_clean(trimaran_server: TrimaranServer) -> TrimaranServer:
 
 
 @pytest.fixture
-def trimaran_settings(tmp_path: Path, pytestconfig: pytest.Config) -> NodeSettings:
+def trimaran_settings(tmp_path: Path, pytestconfig: pytest.Config) -> Iterator[NodeSettings]:
     """Settings for a node that the test opens itself, for example with `async with trimaran.open_node(...)`.
 
     For example:
@@ -118,7 +122,8 @@ def trimaran_settings(tmp_path: Path, pytestconfig: pytest.Config) -> NodeSettin
 
     The store is in memory, unless `--trimaran-storage` selects another one (trimaran_testing.backends).
     """
-    return {**chosen_settings(pytestconfig, "memory"), "data_dir": tmp_path / "trimaran"}
+    with keep_timers_running():
+        yield {**chosen_settings(pytestconfig, "memory"), "data_dir": tmp_path / "trimaran"}
 
 
 @pytest.fixture
@@ -135,7 +140,7 @@ def trimaran_node(trimaran_settings: NodeSettings) -> Iterator[BlockingClient]:
 
 
 @pytest.fixture
-def trimaran_store_dir(tmp_path: Path) -> Path:
+def trimaran_store_dir(tmp_path: Path) -> Iterator[Path]:
     """The directory of the test's own shared store, for async tests, and for code that opens the store itself.
 
     For example:
@@ -147,7 +152,8 @@ def trimaran_store_dir(tmp_path: Path) -> Path:
 
             assert asyncio.run(count()) == 1
     """
-    return tmp_path / "trimaran-store"
+    with keep_timers_running():
+        yield tmp_path / "trimaran-store"
 
 
 @pytest.fixture
@@ -180,7 +186,7 @@ def trimaran_cluster(tmp_path: Path) -> Iterator[BlockingTestCluster]:
                 trimaran_cluster.stop(trimaran_cluster.leader())
                 assert client.get("k").value == b"v"
     """
-    with open_cluster_blocking(3, tmp_path / "trimaran-cluster") as cluster:
+    with keep_timers_running(), open_cluster_blocking(3, tmp_path / "trimaran-cluster") as cluster:
         yield cluster
 
 

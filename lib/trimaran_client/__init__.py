@@ -28,7 +28,6 @@ lifetime.py            an object works only while it is open
 closed.py              rejects calls after closing, or from another loop
 django_connections.py  Django's database connections and transactions
 log_relay.py           the loggers, whose handlers stay out of the client's thread
-loop_clock.py          keeps the loop running while tests freeze the time
 notifier.py            wakes all tasks that wait for a change
 asyncio_tasks.py       background tasks under asyncio
 system_tasks.py        background tasks under trio

@@ -10,15 +10,22 @@ from collections.abc import Callable, Generator
 from contextlib import AbstractAsyncContextManager
 from contextvars import Context, copy_context
 from types import TracebackType
-from typing import Any, Generic, NoReturn, TypeVar
+from typing import Any, Final, Generic, NoReturn, TypeVar
 
 import anyio
 
 from trimaran_client.client import Client
-from trimaran_client.loop_clock import keep_loop_running
 from trimaran_client.tasks import spawn, wait_uninterrupted
 
 C = TypeVar("C", bound=Client)
+
+#: Called in the program's event loop before a client or node opens there. Only `trimaran_testing` adds to it.
+LOOP_HOOKS: Final[list[Callable[[], None]]] = []
+
+
+def prepare_loop() -> None:
+    for hook in LOOP_HOOKS.copy():  # another thread may change the list
+        hook()
 
 
 class Opening(AbstractAsyncContextManager[C], Generic[C]):
@@ -47,7 +54,7 @@ class OpeningBlock(Opening[C]):
         self._block = block
 
     async def __aenter__(self) -> C:
-        keep_loop_running()
+        prepare_loop()
         return await self._block.__aenter__()
 
     async def __aexit__(

@@ -176,7 +176,6 @@ def test_decisions_of_a_shared_store_import_no_io(module: str) -> None:
 def test_client_takes_clocks_and_randomness_from_its_system() -> None:
     """Otherwise a simulated run would not repeat. The simulator runs no thread, and reverts without a spool."""
     exempt = ("trimaran_client.system", "trimaran_client.blocking", "trimaran_client.undo.spool")
-    exempt += ("trimaran_client.loop_clock",)  # it leaves the simulator's clocks alone
     exempt += ("trimaran_host.shared.head_start",)  # only for the blocking client
     found = [
         (path, name) for each in IN_PROGRAMS for path, name in imported(each) if not is_below(module_of(path), exempt)

@@ -18,11 +18,12 @@ import trimaran
 from tests.build import REPOSITORY
 from trimaran.hooks.order import SharedLogError
 from trimaran_cipher import cipher
-from trimaran_client import loop_clock, system_tasks
+from trimaran_client import system_tasks
 from trimaran_client.blocking import blocks as holding
 from trimaran_h2 import headers
 from trimaran_postgresql import dial
 from trimaran_support.tls_files import TlsFileError, require_verified_chains
+from trimaran_testing import frozen_time
 from trimaran_testing.sim import trio_process
 from trimaran_testing.sim.aio.ordering import ordered_cancellation
 
@@ -73,9 +74,9 @@ def test_trio_clock_that_cannot_be_replaced_causes_a_warning(monkeypatch):
     async def main():
         with monkeypatch.context() as patch:
             patch.setattr(trio.lowlevel, "current_task", object)
-            loop_clock.keep_loop_running()
+            frozen_time._replace_clock()
 
-    monkeypatch.setattr(loop_clock, "_has_freezegun", lambda: True)
+    monkeypatch.setattr(frozen_time, "find_spec", lambda name: name)
     with pytest.warns(RuntimeWarning, match="freezegun stops trimaran's timers"):
         trio.run(main)
 
@@ -84,12 +85,12 @@ def test_trio_clock_that_cannot_be_replaced_causes_a_warning(monkeypatch):
 def test_trio_clock_does_not_jump_if_monotonic_has_another_origin(monkeypatch, origin):
     async def main():
         former, before = trio.lowlevel.current_clock(), trio.current_time()
-        loop_clock.keep_loop_running()
+        frozen_time._replace_clock()
         assert trio.lowlevel.current_clock() is not former
         assert before <= trio.current_time() < before + abs(origin) / 2
 
-    monkeypatch.setattr(loop_clock, "_has_freezegun", lambda: True)
-    monkeypatch.setattr(loop_clock, "monotonic", lambda: time.perf_counter() + origin)
+    monkeypatch.setattr(frozen_time, "find_spec", lambda name: name)
+    monkeypatch.setattr(frozen_time, "monotonic", lambda: time.perf_counter() + origin)
     trio.run(main)
 
 

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Final, Unpack
 import trimaran
 from trimaran_client.durations import seconds
 from trimaran_client.log_relay import LOG
-from trimaran_client.loop_clock import keep_loop_running
+from trimaran_client.opening import prepare_loop
 from trimaran_client.remote.connecting import STAYS_WITH_HOST, RemoteClient, connect
 from trimaran_client.remote.endpoint import ServerEndpoint, parse_endpoint
 from trimaran_client.timeouts import GRACE_S, TIMEOUT_S
@@ -115,7 +115,7 @@ class _SharedStore(connect):
     async def __aenter__(self) -> RemoteClient:
         if self._tasks is not None:
             raise RuntimeError("a store can be entered only once; call open_store again")
-        keep_loop_running()
+        prepare_loop()
         self._attachment = Attachment(self._attachment.plan, self._attachment)
         self._settings = replace(self._settings, before_dial=self._attachment.before_dial)
         try:

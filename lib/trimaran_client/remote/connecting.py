@@ -17,8 +17,7 @@ from trimaran_client.backend import CallOptions
 from trimaran_client.client import Client
 from trimaran_client.closed import ClientClosed
 from trimaran_client.durations import seconds
-from trimaran_client.loop_clock import keep_loop_running
-from trimaran_client.opening import Opening
+from trimaran_client.opening import Opening, prepare_loop
 from trimaran_client.remote.backend import RemoteBackend
 from trimaran_client.remote.caller import RemoteCaller
 from trimaran_client.remote.certificates import CertificateFiles
@@ -258,7 +257,7 @@ class connect(Opening[RemoteClient]):  # noqa: N801  # used as a function: `asyn
     async def __aenter__(self) -> RemoteClient:
         if self._tasks is not None:
             raise RuntimeError("a client can be entered only once; call connect again")
-        keep_loop_running()
+        prepare_loop()
         self._tasks, self._reopening = Tasks(), Reopening(self.for_child)
         self._visits = Visits()
         self._caller = RemoteCaller(

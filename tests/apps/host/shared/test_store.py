@@ -201,7 +201,7 @@ def test_program_has_roots_permissions_unless_it_logs_in(tmp_path):
 @pytest.mark.long
 def test_store_opens_and_replaces_its_host_under_asyncio_while_the_time_is_frozen(tmp_path):
     program = """
-        import asyncio, freezegun, logging, os, pathlib, re, trimaran
+        import asyncio, freezegun, logging, os, pathlib, re, trimaran, trimaran_testing
         logging.disable()
 
         async def main():
@@ -213,7 +213,7 @@ def test_store_opens_and_replaces_its_host_under_asyncio_while_the_time_is_froze
                     await store.get("n")
                 print(await store.increment("n"))
 
-        with freezegun.freeze_time("2024-01-01"):
+        with trimaran_testing.keep_timers_running(), freezegun.freeze_time("2024-01-01"):
             asyncio.run(main())
     """
     assert run(program, tmp_path) == ["2"]

@@ -1,4 +1,6 @@
-"""A program's tests may freeze the time with freezegun, as docs/reference/client.md describes."""
+"""A program's tests may freeze the time with freezegun, as docs/testing.md describes."""
+
+from textwrap import dedent
 
 import pytest
 
@@ -48,7 +50,7 @@ def test_timers_of_a_node_and_a_client_run_during_and_after_a_freeze(tmp_path, o
 )
 def test_timers_in_the_programs_own_loop_run_during_and_after_a_freeze(tmp_path, library, opener, opened, option):
     program = f"""
-        import anyio, freezegun, sys, trimaran
+        import anyio, freezegun, sys, trimaran, trimaran_testing
 
         async def check(client):
             async with client.watch("k", puts=False) as watch:
@@ -72,7 +74,8 @@ def test_timers_in_the_programs_own_loop_run_during_and_after_a_freeze(tmp_path,
                 await check(client)
                 print((await node.txn(compare=[lock.held])).succeeded)
 
-        anyio.run(main, backend="{library}")
+        with trimaran_testing.keep_timers_running():
+            anyio.run(main, backend="{library}")
     """
     assert run(program, tmp_path, opened) == ["DELETE", "DELETE", "True"]
 
@@ -80,7 +83,7 @@ def test_timers_in_the_programs_own_loop_run_during_and_after_a_freeze(tmp_path,
 @pytest.mark.parametrize("library", ["trio", "asyncio"])
 def test_advancing_a_frozen_clock_still_fires_the_programs_timers(tmp_path, library):
     program = f"""
-        import anyio, freezegun, trimaran
+        import anyio, freezegun, trimaran, trimaran_testing
 
         async def main():
             async with trimaran.open_store("data") as store:
@@ -91,6 +94,59 @@ def test_advancing_a_frozen_clock_still_fires_the_programs_timers(tmp_path, libr
                             await anyio.sleep_forever()
                     print(await store.increment("n"))
 
-        anyio.run(main, backend="{library}")
+        with trimaran_testing.keep_timers_running():
+            anyio.run(main, backend="{library}")
     """
     assert run(program, tmp_path) == ["1"]
+
+
+@pytest.mark.parametrize(("library", "opener"), [("trio", "open_node"), ("asyncio", "open_node_asyncio")])
+def test_installed_freezegun_leaves_the_programs_clock_alone(tmp_path, library, opener):
+    program = f"""
+        import anyio, asyncio, freezegun, trimaran, trimaran_testing, trio
+
+        def clock():
+            return trio.lowlevel.current_clock() if {library == "trio"} else asyncio.get_running_loop().time
+
+        async def main():
+            before = clock()
+            async with (
+                trimaran.{opener}(storage="memory", listen_client_urls="unix://node.sock"),
+                trimaran.connect("unix://node.sock"),
+                trimaran.open_store("data"),
+            ):
+                print(clock() == before)
+
+        anyio.run(main, backend="{library}")
+        with trimaran_testing.keep_timers_running():
+            anyio.run(main, backend="{library}")
+        anyio.run(main, backend="{library}")
+    """
+    assert run(program, tmp_path) == ["True", "False", "True"]
+
+
+@pytest.mark.parametrize(
+    ("fixture", "opening"),
+    [
+        ("trimaran_store_dir", "open_store(trimaran_store_dir)"),
+        ("trimaran_settings", "open_node_asyncio(**trimaran_settings)"),
+        ("trimaran_endpoint", "connect(trimaran_endpoint)"),
+        ("trimaran_cluster", "connect(trimaran_cluster.endpoints)"),
+    ],
+)
+def test_fixture_keeps_the_timers_running(tmp_path, fixture, opening):
+    test = f"""
+        import asyncio, freezegun, pytest, trimaran.recipes
+
+        def test_timeout({fixture}):
+            async def main():
+                async with trimaran.{opening} as client:
+                    with freezegun.freeze_time("2024-01-01"), pytest.raises(trimaran.recipes.QueueEmpty):
+                        async with client.work_queue("empty").take(timeout_s=0.05):
+                            pass
+
+            asyncio.run(main())
+    """
+    (tmp_path / "test_frozen.py").write_text(dedent(test))
+    program = 'import pytest; print(int(pytest.main(["-p", "trimaran_testing.fixtures", "-p", "no:django"])))'
+    assert run(program, tmp_path)[-1] == "0"

@@ -2,8 +2,8 @@
 
 freezegun replaces the clocks that trio and asyncio read with a date. No timer fires meanwhile, and those that are set
 meanwhile are decades ahead afterwards: leases would neither be renewed nor expire. The timers of an async client, a node
-and their plugins all belong to the loop, so its clock is replaced. That happens only if freezegun is installed, and never
-to a clock that the program has chosen.
+and their plugins all belong to the loop, so its clock is replaced. That never happens to a clock that the program has
+chosen.
 """
 
 from __future__ import annotations
@@ -12,14 +12,39 @@ import asyncio
 import sys
 import time
 import warnings
-from collections.abc import Callable
-from functools import cache
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from importlib.util import find_spec
 from types import BuiltinFunctionType
 from typing import Any
 from weakref import WeakKeyDictionary
 
 from trimaran.clock import monotonic
+from trimaran_client.opening import LOOP_HOOKS
+
+
+@contextmanager
+def keep_timers_running() -> Iterator[None]:
+    """Keep the timers of async clients and nodes that open in this block running while freezegun freezes the time.
+
+    >>> import asyncio, trimaran
+    >>> from trimaran_testing import keep_timers_running
+    >>> async def main():
+    ...     async with trimaran.open_store("data") as store:
+    ...         return await store.increment("visits")
+    >>> with keep_timers_running():
+    ...     asyncio.run(main())
+    1
+
+    Opening one replaces its event loop's default clock, until that loop ends. So your own timers in that loop keep running
+    too, and `tick()` still advances them, except with `auto_tick_seconds`. The fixtures enter this block for you, and
+    blocking clients do not need it.
+    """
+    LOOP_HOOKS.append(_replace_clock)
+    try:
+        yield
+    finally:
+        LOOP_HOOKS.remove(_replace_clock)
 
 
 class _RunningClock:
@@ -60,9 +85,9 @@ class _RunningClock:
         pass
 
 
-def keep_loop_running() -> None:
+def _replace_clock() -> None:
     """For the running loop, until it ends. Can be repeated."""
-    if not _has_freezegun():
+    if find_spec("freezegun") is None:
         return
     if (loop := asyncio._get_running_loop()) is None:
         _keep_trio_running()
@@ -91,8 +116,3 @@ def _keep_trio_running() -> None:
 
 def _is_patched() -> bool:
     return not isinstance(time.monotonic, BuiltinFunctionType)
-
-
-@cache
-def _has_freezegun() -> bool:
-    return find_spec("freezegun") is not None
