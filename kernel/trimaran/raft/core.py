@@ -44,7 +44,7 @@ from trimaran.raft.config import Config
 from trimaran.raft.leadership import LeaderState
 from trimaran.raft.log import Log
 from trimaran.raft.membership import ConfHistory
-from trimaran.raft.message import NO_SNAPSHOTS, TERMLESS, Message, MessageKind
+from trimaran.raft.message import TERMLESS, Message, MessageKind
 from trimaran.raft.quorum import VoteResult, conf_active, conf_vote
 
 _FROM_LEADER: Final = (MessageKind.APPEND, MessageKind.HEARTBEAT, MessageKind.SNAPSHOT)
@@ -703,7 +703,7 @@ class Raft:
                 reject_hint=hint,
                 log_term=hint_term,
                 needs_snapshot=needs_snapshot,
-                context=message.context or NO_SNAPSHOTS,
+                context=message.context,
             )
         )
 

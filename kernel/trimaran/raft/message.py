@@ -19,10 +19,6 @@ MESSAGE_VERSION: Final = 1
 #: The highest accepted term or index. Above it, the next term would not fit the encoding.
 NUMBER_MAX: Final = (1 << 63) - 1
 
-#: A probe's context is the number of snapshots sent to its receiver, in decimal, and a refusal returns it. For an append
-#: without a context, it returns this, because a leader of release 0.8 takes an empty one for the current probe's.
-NO_SNAPSHOTS: Final = b"0"
-
 
 class MessageKind(IntEnum):
     """The meaning of a message, and the fields it uses besides kind, to, sender and term.
@@ -33,7 +29,7 @@ class MessageKind(IntEnum):
     PROPOSE = 1  # entries (kind and data only; the leader sets term and index); term is 0
     APPEND = 2  # entries after (index, log_term); commit, no_ack, leader_durable; context in a probe after a snapshot
     APPEND_RESPONSE = 3  # index: the log matches up to here; or reject, requested index, reject_hint, log_term;
-    # or reject, needs_snapshot; context with either refusal
+    # or reject, needs_snapshot; either refusal returns the append's context
     VOTE = 4  # index and log_term of the candidate's last entry; transfer
     VOTE_RESPONSE = 5  # or reject, with (commit, log_term) of the voter's last committed entry
     PRE_VOTE = 6  # like VOTE, for the term that the candidate would start; the receiver keeps its term

@@ -24,7 +24,6 @@ from trimaran.member.base.condition import Use
 from trimaran.member.base.config import AutoCompactionMode
 from trimaran.member.base.steps import Resume, Steps, run
 from trimaran.member.member import Member
-from trimaran.member.parts.peer_rpc_codec import PeerMethod
 from trimaran.member.waits import proposal
 from trimaran.runtime.storage.stores import Stores, StoreWork
 from trimaran.state.entry import Kind
@@ -70,9 +69,6 @@ class SpaceKeeper:
 
     def start(self) -> None:
         member = self._member
-        # A member of 0.8 drops no history, and so refuses writes, unless every voter says yes.
-        answer = b"yes" if member.config.compacts_when_full else b"no"
-        member.peer_rpcs.serve(PeerMethod.HISTORY, lambda _, done: done(answer))
         if self._file.stage is Stage.BOUNDED and not (self._has_own_limits and self._may_act):
             self._file.change(Stage.GROWING)  # a later run without the setting must not drop what this one keeps
         if self._is_enabled:

@@ -14,7 +14,6 @@ from typing import Any, Final
 from trimaran.member.base.steps import Steps, Wait, run
 from trimaran.member.member import Member
 from trimaran.member.parts.peer_rpc_codec import PeerMethod
-from trimaran.member.parts.peer_rpcs import UnsupportedPeerRpc
 from trimaran.member.waits import later
 from trimaran.order import Consensus
 from trimaran_server.broadcast import ask_all
@@ -70,8 +69,7 @@ def _fit_voters(member: Member, consensus: Consensus) -> Generator[Wait, Any, li
     reaches = yield from ask_reaches(member)
 
     def is_fit(voter: int) -> bool:
-        answer = answers.get(voter)
-        may_lead = answer == b"no" or isinstance(answer, UnsupportedPeerRpc)  # 0.8 has no tiebreakers
+        may_lead = answers.get(voter) == b"no"
         reaches_all = member.id in reaches and reaches.get(voter, set()) >= reaches[member.id]
         return may_lead and reaches_all and not member.peer_conditions.impairment(voter)
 

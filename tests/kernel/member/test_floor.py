@@ -30,7 +30,7 @@ def start_keepers(cluster, peers=None):
 
 
 def log_downgrade(cluster, target, *, is_stepped):
-    """Write the entries with which a member of release 0.8 begins a downgrade."""
+    """Write the entries of a pending downgrade, as the log of release 0.8 may have them."""
     cluster.leader.member.propose(Kind.DOWNGRADE, encode_version(target), lambda _: None)
     if is_stepped:
         cluster.leader.member.propose(Kind.CLUSTER_VERSION, Step(FLOOR, target).encode(), lambda _: None)
@@ -69,13 +69,13 @@ def test_pending_downgrade_below_the_floor_is_never_carried_out():
 def test_member_neither_writes_nor_publishes_until_the_cluster_is_raised():
     cluster, published, failures = PlainCluster(newest=False), [], []
     follower = cluster.followers[0]
-    warned = start_keepers(cluster, cluster.followers)  # as under a leader of 0.8 that waits for a member
+    start_keepers(cluster, cluster.followers)  # but not yet the leader's
     info = MemberInfo(follower.id, follower.name, ())
     Publication(follower.member, info, lambda: published.append(True), failures.append).propose()
     refused = follower.start(PUT, pb.PutRequest(key=b"k"))
     cluster.run(20.0)
     assert refused.status == (errors.StatusCode.UNAVAILABLE, errors.below_floor("3.7.0", str(FLOOR)).text)
-    assert (published, failures, warned) == ([], [], ["cluster_version_too_low"] * 2)
+    assert (published, failures) == ([], [])
 
     start_keepers(cluster, [cluster.leader])
     cluster.run(1.0)
@@ -132,12 +132,3 @@ def test_downgrade_below_the_floor_is_refused(action, target):
         "/etcdserverpb.Maintenance/Downgrade", pb.DowngradeRequest(action=action, version=target)
     )
     assert status[1] == errors.InvalidDowngradeTargetVersion.text
-
-
-def test_member_behind_a_pending_downgrade_advises_to_cancel_it():
-    cluster, advice = PlainCluster(), []
-    log_downgrade(cluster, BELOW[-1], is_stepped=True)
-    start_keepers(cluster, cluster.followers[:1])
-    cluster.followers[0].member.host.warn = lambda _, next_step, **__: advice.append(next_step)
-    cluster.run(20.0)
-    assert advice == ["run `trimaran downgrade cancel`"]

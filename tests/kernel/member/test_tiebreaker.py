@@ -3,15 +3,13 @@
 from dataclasses import replace
 from itertools import pairwise
 
-import pytest
-
 from tests.kernel.member.cut_links import cut, follows
 from tests.kernel.member.plain_cluster import PlainCluster
 from trimaran.member.duties.version_keeper import VersionKeeper
 from trimaran_server.upkeep import reach, tiebreaker
 
 
-def led_by_tiebreaker(count=3, tiebreakers=1, *, are_others_old=False):
+def led_by_tiebreaker(count=3, tiebreakers=1):
     cluster = PlainCluster(count)
     cluster.run(6.0)
     peers = [cluster.leader, *cluster.followers]
@@ -19,14 +17,12 @@ def led_by_tiebreaker(count=3, tiebreakers=1, *, are_others_old=False):
         peer.member.config = replace(peer.member.config, tiebreaker=number < tiebreakers)
         VersionKeeper(peer.member).start()
         reach.start(peer.member)
-        if number < tiebreakers or not are_others_old:
-            tiebreaker.start(peer.member)
+        tiebreaker.start(peer.member)
     return cluster, *peers
 
 
-@pytest.mark.parametrize("are_others_old", [False, True])
-def test_it_hands_on_once(are_others_old):
-    cluster, far, *near = led_by_tiebreaker(are_others_old=are_others_old)
+def test_it_hands_on_once():
+    cluster, far, *near = led_by_tiebreaker()
     term = far.member.order.term
     cluster.run(60.0)
     assert cluster.leader in near

@@ -60,7 +60,7 @@ UNKNOWN = {
     """,
     "a write may have reached either cluster; other calls set it on the instance": "MixedClusters",
     "its meaning is unknown": "StatusError",
-    "only members receive it": f"UnsupportedPeerRpc {NotChecked.__name__}",
+    "only members receive it": NotChecked.__name__,
 }
 
 

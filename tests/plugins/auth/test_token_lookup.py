@@ -109,7 +109,7 @@ def test_confirmation_from_before_a_revocation_is_discarded(scene):
         (lambda body: body.replace(b"missed", b"absent"), False),
         (lambda _: b"ApiError member 1 does not support the peer RPC 20", True),
     ],
-    ids=["truncated head", "truncated user", "not text", "another token", "older release"],
+    ids=["truncated head", "truncated user", "not text", "another token", "refusal"],
 )
 def test_unusable_response_confirms_nothing(scene, change, refused):
     held = scene.hold_responses(scene.holder)

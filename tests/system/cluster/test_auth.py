@@ -8,7 +8,6 @@ from collections.abc import Iterator
 import grpc
 import pytest
 
-from tests.compatibility.released.released_build import previous_release
 from tests.servers import ETCDCTL_ENV, require_tool
 from tests.system.cluster.harness import Cluster, cluster_of
 from trimaran.api import messages as pb
@@ -97,31 +96,3 @@ def test_auth_change_reaches_all_members_and_survives_a_kill(cluster: Cluster) -
         assert "etcdserver: permission denied" in etcdctl(endpoints(cluster, name), "--user=u:secret", "get", "k")[1]
         code, printed = etcdctl(endpoints(cluster, name), "--user=u:secret", "get", "n")
         assert (code, printed) == (0, "n\nv\n")
-
-
-def test_logout_names_a_member_of_the_previous_release_and_holds_after_its_upgrade(tmp_path) -> None:
-    def call(name, path, request, token=""):
-        with grpc.insecure_channel(cluster.members[name].address) as channel:
-            metadata = [("token", token)] if token else []
-            return channel.unary_unary(path)(request.SerializeToString(), timeout=30, metadata=metadata)
-
-    def refusal(name):
-        with pytest.raises(grpc.RpcError) as refused:
-            call(name, "/etcdserverpb.KV/Range", pb.RangeRequest(key=b"k"), token)
-        return refused.value.details()
-
-    with cluster_of(3, start=False) as cluster:
-        older = cluster.members["m3"]
-        older.prefix = previous_release(tmp_path)
-        cluster.start()
-        turn_on(cluster)
-        login = call("m1", "/etcdserverpb.Auth/Authenticate", pb.AuthenticateRequest(name="u", password="secret"))
-        token = pb.AuthenticateResponse.FromString(login).token
-        logout = call("m1", "/trimaran.Tokens/Revoke", pb.RevokeTokenRequest(), token)
-        assert older.id in pb.RevokeTokenResponse.FromString(logout).unconfirmed
-        assert refusal("m1") == "etcdserver: invalid auth token"
-        assert etcdctl(endpoints(cluster, "m3"), "--user=u:secret", "put", "k", "v")[0] == 0
-        cluster.kill("m3")
-        older.prefix = ()
-        cluster.start(["m3"])
-        assert [refusal(name) for name in cluster.names] == ["etcdserver: invalid auth token"] * 3

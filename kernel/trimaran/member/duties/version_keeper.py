@@ -21,7 +21,7 @@ from trimaran.api.errors import ApiError
 from trimaran.member.parts.peer_rpc_codec import PeerMethod
 from trimaran.state.cluster_version import Step, encode_version
 from trimaran.state.entry import Kind
-from trimaran.state.version import FLOOR, FULL_STOP_ADVICE, Version, parse_version
+from trimaran.state.version import FLOOR, Version, parse_version
 
 if TYPE_CHECKING:
     from trimaran.member.member import Member
@@ -29,8 +29,6 @@ if TYPE_CHECKING:
 
 #: Interval between two rounds of requests; etcd's monitorVersionInterval is 4 s.
 CHECK_INTERVAL_S = 1.0
-#: A leader of this release raises a cluster to the floor within a few ticks, so a follower warns after this time.
-_FLOOR_PATIENCE_S = 5.0
 
 
 class VersionKeeper:
@@ -42,8 +40,6 @@ class VersionKeeper:
         self._waiting: set[int] = set()
         self._proposed = False
         self._asked_at = -inf
-        #: When to warn that the leader leaves the cluster below the floor; None while it does not.
-        self._warns_at: float | None = None
         self._seen = member.machine.version.current
         #: Called when the cluster's version has changed, for logs.
         self.on_change: Callable[[Version], None] = lambda _version: None
@@ -75,7 +71,6 @@ class VersionKeeper:
             self.on_change(version.current)
         if member.is_leader and not self._proposed:
             self._lead()
-        self._warn_if_left_below_floor()
         self.start()
 
     def _lead(self) -> None:
@@ -86,7 +81,7 @@ class VersionKeeper:
         """
         member = self._member
         version = member.machine.version
-        if version.target is not None and version.target < FLOOR:
+        if version.target is not None and version.target < FLOOR:  # old data may have such a downgrade pending
             self._proposed = True
             member.propose(Kind.DOWNGRADE, encode_version(None), partial(self._cancelled, version.target))
         elif version.is_below_floor:
@@ -100,23 +95,6 @@ class VersionKeeper:
         if outcome.error is None:
             advice = "to go back to a release before 0.6, use 0.8 on all members first"
             self._member.host.warn("downgrade_cancelled", target=str(target), next_step=advice)
-
-    def _warn_if_left_below_floor(self) -> None:
-        """A leader of an earlier release may keep the cluster there: during a downgrade, or while a member is down."""
-        member = self._member
-        version = member.machine.version
-        # A joining member has no version until it has received its first snapshot.
-        is_left = (
-            version.is_below_floor and member.has_leader and not member.is_leader and len(member.machine.members) > 0
-        )
-        if not is_left:
-            self._warns_at = None
-        elif self._warns_at is None:
-            self._warns_at = member.timers.now + _FLOOR_PATIENCE_S
-        elif member.timers.now >= self._warns_at:
-            self._warns_at = inf
-            advice = FULL_STOP_ADVICE if version.target is None else "run `trimaran downgrade cancel`"
-            member.host.warn("cluster_version_too_low", version=str(version.current), next_step=advice)
 
     def _ask_all(self) -> None:
         """Ask all members; the last response triggers the decision. Does nothing while a round is open."""

@@ -43,7 +43,7 @@ class PeerMethod(IntEnum):
     REACH = 18  # nothing -> the ids of the members that respond to the member, in hex, separated by spaces
     CONDITION = 19  # the caller's id, 64 bits, and the name of its condition -> nothing
     TOKEN_LOOKUP = 20  # tokens -> the user and auth revision of those that are known (trimaran_server.services.auth)
-    HISTORY = 21  # nothing -> whether the member drops history to make space: yes or no. Only 0.8 asks
+    # 21 is retired. Never reuse it: a member of release 0.8 that was left running would call it.
     TIEBREAKER = 22  # nothing -> whether the member hands the leadership on: yes or no
     TOKENS_REVOKED = 23  # the digests of revoked tokens with their users, as JSON -> nothing
 

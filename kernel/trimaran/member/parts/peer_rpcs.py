@@ -37,17 +37,10 @@ _REPEATABLE: Final = (
     PeerMethod.VERSION,
 )
 
-#: On the wire, only this text marks the refusal of an unknown method.
-_UNSUPPORTED: Final = "does not support the peer RPC"
-
 #: Called with the response's body, or the error.
 Done = Callable[["bytes | ApiError"], None]
 #: Handles a request's body, and calls `done` once, immediately or later.
 Handler = Callable[[bytes, Done], None]
-
-
-class UnsupportedPeerRpc(ApiError):
-    """The other member runs an older release."""
 
 
 class _Call:
@@ -115,7 +108,7 @@ class PeerRpcs:
         if (error := self._member.refusal(Use.CALL)) is not None:
             self._answer(rpc, error)
         elif handler is None:
-            text = f"member {self._member.id:x} {_UNSUPPORTED} {rpc.method}: upgrade it"
+            text = f"member {self._member.id:x} does not support the peer RPC {rpc.method}: upgrade it"
             self._answer(rpc, ApiError(text))
         else:
             handler(rpc.body, partial(self._answer, rpc))
@@ -196,4 +189,4 @@ def _error(body: bytes) -> ApiError:
     kind = getattr(errors, name, None)
     if isinstance(kind, type) and issubclass(kind, ApiError) and kind.text == text:
         return kind()
-    return UnsupportedPeerRpc(text) if _UNSUPPORTED in text else ApiError(text)
+    return ApiError(text)

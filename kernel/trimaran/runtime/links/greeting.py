@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 from trimaran.hooks.transport import LinkError
 from trimaran.state.membership import Membership
-from trimaran.state.version import FLOOR, FULL_STOP_ADVICE, VERSIONS, Version
+from trimaran.state.version import FLOOR, VERSIONS, Version
 
 #: First byte of a greeting. It is increased when members of two versions cannot communicate.
 PROTOCOL_VERSION = 1
@@ -22,7 +22,7 @@ PROTOCOL_VERSION = 1
 BY_FORCE = " by --force-new-cluster"
 
 #: Ends an encrypted member's welcome to MEMBERS and JOIN. It is part of the protocol. In a list of members, it is the
-#: protobuf field 2047, which release 0.8 skips.
+#: protobuf field 2047, so the list still parses.
 ENCRYPTED = b"\xfa\x7f\x09encrypted"
 
 _HEAD = Struct(">BBQQQHHH")
@@ -106,7 +106,10 @@ def accepted_data(remote: str, response: Sequence[bytes]) -> bytes:
 
 
 def decode_greeting(data: bytes) -> Greeting:
-    """Raises ValueError. Extra bytes at the end, from a newer build, are ignored."""
+    """Raises ValueError. Extra bytes at the end, from a newer build, are ignored.
+
+    The head alone is enough, so that a build below the floor learns why it is refused.
+    """
     if data[:1] != bytes([PROTOCOL_VERSION]):
         raise ValueError(
             f"unsupported peer protocol version {data[:1].hex() or 'none'}; this member uses {PROTOCOL_VERSION}"
@@ -159,7 +162,7 @@ def check_greeting(
     outdated = GreetingResult.OUTDATED if leads else GreetingResult.REFUSED
     if greeting.version < FLOOR:
         reason = f"the sender has version {greeting.version}, which is too old for a rolling upgrade"
-        return outdated, f"{reason}: {FULL_STOP_ADVICE}"
+        return outdated, f"{reason}: stop all members, upgrade them, and start them again (docs/upgrading.md)"
     if greeting.version < version:
         if target is not None and greeting.version >= target:
             return GreetingResult.WELCOME, ""  # this member may need the link to learn of the downgrade's next step

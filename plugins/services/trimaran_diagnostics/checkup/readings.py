@@ -156,12 +156,12 @@ def _described(fields: Mapping[str, Any], at: float) -> Reading:
     if backup is not None and earlier and earlier["age_s"] > _BACKUP_RETRY_S:
         has_failed = _backup_failures(Metrics(fields["metrics"])) > _backup_failures(Metrics(earlier["metrics"]))
         backup = backup._replace(has_failed=has_failed)
-    if fields.get("plugins"):
+    if fields["plugins"]:
         reading = _with_plugins(reading, fields["plugins"])
     return replace(
         reading,
-        refusal=_text(fields.get("refusal", "")),  # these two since release 0.8
-        pause=_text(fields.get("pause", "")),
+        refusal=_text(fields["refusal"]),
+        pause=_text(fields["pause"]),
         is_compacting=fields["is_compacting"],
         uptime_s=float(fields["uptime_s"]),
         earlier=None if counters is None else Earlier(float(earlier["age_s"]), counters),

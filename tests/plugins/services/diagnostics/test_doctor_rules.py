@@ -241,7 +241,7 @@ def test_only_recent_failures_of_the_backup_count(failures_before, has_failed) -
 
     history, times = CounterHistory(), iter([0, 800])
     history.remember(activity(failures_before))
-    fields = describe(activity(3), history) | {"clock_offset_s": 0, "clock_error_s": 0}
+    fields = describe(activity(3), history) | {"clock_offset_s": 0, "clock_error_s": 0, "plugins": None}
     assert from_description(json.dumps(fields), 0)[0].backup == Backup(None, has_failed, 600)
 
 
