@@ -41,7 +41,7 @@ from trimaran_host.shared.decision import Role, Step
 from trimaran_host.shared.launch import HOSTED
 from trimaran_host.shared.notices import NoticeLog
 from trimaran_host.shared.participant import Participant
-from trimaran_host.shared.releases import PROTOCOL, series
+from trimaran_host.shared.releases import PROTOCOL, is_too_old, series
 from trimaran_host.shared.run_directory import RunDirectory, write_failure
 from trimaran_host.shared.terms import StoreConflictError, Terms
 from trimaran_host.sharing import IDLE_POLL_S, POLL_S, RETRY_S, sharing, wait_for_lock
@@ -84,7 +84,11 @@ def main(
     host, code = _Host(run, lock, role, Terms(**pending) if pending else Terms(trimaran.__version__, {})), 0
     try:
         threading.Thread(target=host.watch, name="trimaran-clients", daemon=True).start()
-        resolved = guest_settings(run) if is_for_guests else _resolved(run.data_dir, version, settings)
+        if is_for_guests:
+            resolved = guest_settings(run)
+        else:
+            _check_release(version, Terms(**pending) if pending else run.read_terms())
+            resolved = _resolved(run.data_dir, settings)
         trio.run(host.run, resolved)
         _report(None)  # in case it was stopped before it was ready
     except BaseException as group:
@@ -97,12 +101,21 @@ def main(
     os._exit(code)  # a plugin's thread must not keep it running
 
 
-def _resolved(data_dir: Path, version: str, settings: bytes) -> Resolved:
-    if series(version) != series(PROTOCOL):
-        raise StoreConflictError(
-            f"the program runs trimaran {version}, but {trimaran.__version__} is installed now: restart all processes "
-            "that have the store open"
-        )
+def _check_release(protocol: str, terms: Terms | None) -> None:
+    """Refuse a program that may not run beside this release, which was installed after the program had started."""
+    if terms is not None and is_too_old(terms.version):
+        version = terms.version
+    elif series(protocol) != series(PROTOCOL):
+        version = protocol
+    else:
+        return
+    raise StoreConflictError(
+        f"the program runs trimaran {version}, but {trimaran.__version__} is installed now: restart all processes "
+        "that have the store open"
+    )
+
+
+def _resolved(data_dir: Path, settings: bytes) -> Resolved:
     keywords, ignored, doubtful = pickle.loads(settings)  # noqa: S301  # from the process that has started this one
     resolved = resolve({"log_level": "info", **keywords, "data_dir": data_dir})
     _check_restartable(resolved.config)

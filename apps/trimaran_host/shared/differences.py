@@ -32,11 +32,10 @@ from trimaran_settings.backup_mark import is_unrelated_to_backup
 from trimaran_settings.protections import BACKUP, BACKUP_KEY, forget_command
 
 #: Storage, encryption and access control: a program must not run for a moment with other values than it has asked for.
-#: `client_tls` occurs only in the terms of a 0.8 host.
 _UNSAFE: Final = re.compile(
     r"name|(log_)?storage|wal_dir|order(\..*)?|wrappers|wrapper\..*"
     r"|authorization|authorizer\..*|auth_(callers|passwords)|auth\.(?!(simple|argon2|jwt)\.).*"
-    r"|client_cert_(auth|optional)|trusted_ca_file|client_tls|frontend\.etcd\.client_(cert|crl).*"
+    r"|client_cert_(auth|optional)|trusted_ca_file|frontend\.etcd\.client_(cert|crl).*"
 )
 
 

@@ -203,7 +203,8 @@ class RunDirectory:
     def read_terms(self) -> Terms | None:
         try:
             found = dict(json.loads(self.terms.read_bytes()))
-            found = found.get("exact", found)  # where releases 0.6 to 0.8 wrote them
+            # The file outlives its host. In that of releases 0.6 to 0.8, only this field has the true release and settings.
+            found = found.get("exact", found)
             return Terms(str(found["version"]), dict(found["settings"]), bool(found["is_server"]))
         except (FileNotFoundError, NotADirectoryError):
             return None

@@ -1,5 +1,6 @@
 """Processes with new settings or another release join the running host, and replace it when the old ones have left."""
 
+import json
 import os
 import signal
 import socket
@@ -236,10 +237,7 @@ def test_process_of_the_last_release_can_start_a_host_after_an_upgrade_in_place(
     ("names", "is_unsafe"),
     [
         ("storage wal_dir order.postgresql.dsn wrappers wrapper.encrypted.key_file tasks.backup.key_file", True),
-        (
-            "authorization authorizer.policy.file client_cert_auth trusted_ca_file client_tls auth.oidc.issuer name",
-            True,
-        ),
+        ("authorization authorizer.policy.file client_cert_auth trusted_ca_file auth.oidc.issuer name", True),
         ("tasks admission observers quota_backend_bytes listen_client_urls auth_token_ttl storage.lmdb.x", False),
     ],
 )
@@ -258,7 +256,7 @@ def test_omitted_backup_key_is_unsafe_only_beside_a_server_which_records_none():
     assert differences(keyed[0], own)[-1].is_unsafe
 
 
-@pytest.mark.parametrize("version", ["0.5.0", "0.6.1", "0.7.0"])
+@pytest.mark.parametrize("version", ["0.5.0", "0.6.1", "0.7.0", "0.8.0"])
 def test_store_that_is_open_in_an_older_release_is_refused_until_that_has_stopped(tmp_path, version):
     (run := RunDirectory(tmp_path)).create()
     run.write_terms(older := Terms(version, {}))
@@ -266,6 +264,25 @@ def test_store_that_is_open_in_an_older_release_is_refused_until_that_has_stoppe
         open_store_blocking(tmp_path)
     assert f"is open in trimaran {version}, which cannot run beside" in str(refused.value)
     assert run.read_terms() == older
+    with open_store_blocking(tmp_path) as store:
+        assert store.increment("n") == 1
+
+
+def test_host_refuses_a_program_of_an_older_release_after_an_upgrade_in_place(tmp_path, monkeypatch):
+    with monkeypatch.context() as older:
+        older.setattr(trimaran, "__version__", "0.8.0")
+        older.setattr("trimaran_host.shared.differences.is_too_old", lambda _: False)
+        with pytest.raises(trimaran.StoreConflictError, match=r"the program runs trimaran 0\.8\.0, but"):
+            open_store_blocking(tmp_path)
+    with open_store_blocking(tmp_path) as store:
+        assert store.increment("n") == 1
+
+
+def test_terms_that_a_crashed_host_of_0_8_has_left_do_not_block_a_start(tmp_path):
+    (run := RunDirectory(tmp_path)).create()
+    left = Terms("0.8.0", {"client_tls": "<hash 0>"})
+    run.terms.write_text(json.dumps({**Terms("0.5.0", {})._asdict(), "exact": left._asdict()}))
+    assert run.read_terms() == left
     with open_store_blocking(tmp_path) as store:
         assert store.increment("n") == 1
 
