@@ -44,7 +44,8 @@ class KeyReport(NamedTuple):
 
     @property
     def is_encrypted(self) -> bool:
-        return self.encrypts or bool(self.active)  # a member of 0.8 sends only `active`
+        # A key alone proves it. Callers write clear text if this is false, so a missing `encrypts` must not decide.
+        return self.encrypts or bool(self.active)
 
     @property
     def missing(self) -> list[str]:

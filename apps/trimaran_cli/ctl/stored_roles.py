@@ -46,5 +46,5 @@ async def _warning(client: RemoteClient, topic: Topic) -> str:
         return Struct.FromString(await client.backend.call(_PATH, b"")).fields[topic].string_value
     except (AuthFailed, NotSent, DeadlineExceeded):  # the command would repeat the failed login, or the wait
         raise
-    except (ApiError, DecodeError):  # etcd and older members lack the method
+    except (ApiError, DecodeError):  # etcd lacks the method
         return ""

@@ -34,7 +34,7 @@ class Route(Enum):
 #: Inside a `cancel_on_loss` block, it always takes CLIENT_THREAD, where it can be cancelled.
 BY_ARGUMENT: Final = {
     "at": Route.CLIENT_THREAD,  # several requests share one deadline
-    "ttl_s": Route.CALLING_THREAD_FIRST,  # an older server needs a lease, and its clean-up
+    "ttl_s": Route.CALLING_THREAD_FIRST,  # etcd needs a lease, and its clean-up
 }
 
 

@@ -170,7 +170,7 @@ def _rule(value: object, effect: str, where: str, literal: Sequence[str]) -> Rul
 
 def _check_placeholder(text: str, kind: str, effect: str, where: str) -> None:
     as_written = f"If it is meant as written, give the role literal = [{quoted(text)}]"
-    if effect == "deny":  # it would not apply to every name, nor on a member of 0.8
+    if effect == "deny":  # it would not apply to every name
         raise ValueError(f"{kind} of {where} has {USER}, which only allow rules take. {as_written}")
     closed = f"{text}/" if kind == "key" else text
     if USER in closed.replace(f"{USER}/", "/"):

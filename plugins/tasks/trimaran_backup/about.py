@@ -30,7 +30,7 @@ def read_about(folder: Destination) -> About | None:
     found = json.loads(read_note(folder, ABOUT) or b"{}")
     if not found:
         return None
-    is_store_encrypted = found.get("is_store_encrypted", False)  # 0.8 does not record it
+    is_store_encrypted = found.get("is_store_encrypted", False)  # notes from before 0.9 lack it
     return About(found["retention_s"], found["incarnations"], is_store_encrypted)
 
 

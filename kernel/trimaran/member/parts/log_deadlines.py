@@ -146,11 +146,11 @@ class LogDeadlines:
 def _date_of(lease: Lease) -> Deadline | None:
     """The lease's deadline, if it is by the log's clock and certain."""
     deadline = lease.deadline
-    # A leader of 0.8 renews a lease without a checkpoint before it has replaced the deadline.
+    # A log that release 0.8 has written to may have a renewed lease with its old deadline, which must not end a lock.
     if deadline is None or (lease.may_be_lock and not lease.remaining):
         return None
     boot_id, end_ms = split_boot(deadline)
-    is_uptime = boot_id != 0 or end_ms < 1000 * CLOCK_SET_SINCE_S  # from a restored directory, or from 0.8
+    is_uptime = boot_id != 0 or end_ms < 1000 * CLOCK_SET_SINCE_S  # from a restored directory, or stored by 0.8
     return None if is_uptime else deadline
 
 

@@ -1,9 +1,8 @@
 """Keeps a member without encryption from joining an encrypted cluster, which would send it all values.
 
 A cluster counts as encrypted if every voter that responds says so. So nobody is refused while an unencrypted voter
-runs, as during a rolling change to encryption, or one of release 0.8, which does not say. A silent voter does not
-count: the operator can undo a refusal, but not a leak. Only a member that has met an encrypted one asks, so other
-clusters see no more traffic.
+runs, as during a rolling change to encryption. A silent voter does not count: the operator can undo a refusal, but not
+a leak. Only a member that has met an encrypted one asks, so other clusters see no more traffic.
 """
 
 from __future__ import annotations
