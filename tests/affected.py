@@ -73,7 +73,7 @@ def importers(names):
 
 
 def parts_with(names):
-    """`always` has a case of most files, so it is in every result. `macos` also has the contract suites of all plugins."""
+    """`always` has most files, so it is in every result. `macos` also has the contract suites of all plugins."""
     files, shards_of = [name for name in names if PurePosixPath(name).match("test_*.py")], rotation().shards_of
     parts = {ALWAYS, *(shard for file in files for shard in shards_of.get(file, ()))}
     for part, list_name in LISTS.items():

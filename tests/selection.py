@@ -13,7 +13,7 @@ import pytest
 
 from tests import build, costs
 from tests.build import REPOSITORY
-from tests.shards import ALWAYS, SHARDS, Case, Cost, Rotation, promised_cases, read_costs, write_costs
+from tests.shards import ALWAYS, SHARDS, Cost, Rotation, promised_cases, read_costs, write_costs
 
 #: A case marked `source` or `cluster` is in that step.
 STEPS = ("source", "cluster", "main")
@@ -71,7 +71,7 @@ def pytest_collection_modifyitems(config, items):
     parts, step = config.option.part, config.option.step
     files = _by_file(items) if parts or config.option.record_costs else {}
     for file, group in files.items():
-        for item, part in zip(group, rotation().parts(file, _cases(group), promised_names()), strict=True):
+        for item, part in zip(group, rotation().parts(file, _function_names(group), promised_names()), strict=True):
             item.stash[PART] = part
     if config.option.record_costs:
         _record(config, files)
@@ -115,7 +115,7 @@ def _record(config, files):
             reporter.line(f"not recorded: {file}, because {missing[0]} has not passed with --costs")
             continue
         cpu_s = [measured[item.nodeid] for item in group]
-        promised = promised_cases(_cases(group), promised_names())
+        promised = promised_cases(_function_names(group), promised_names())
         recorded[file] = Cost(sum(cpu_s), sum(cpu_s[at] for at in promised), len(group) - len(promised))
     write_costs(recorded)
 
@@ -131,8 +131,8 @@ def _by_file(items):
     return files
 
 
-def _cases(items):
-    return [Case(item.originalname, bool(item.get_closest_marker("long"))) for item in items]
+def _function_names(items):
+    return [item.originalname for item in items]
 
 
 def _keep(config, items, is_wanted):

@@ -36,7 +36,7 @@ class Checkout:
         (self.path / ".ci").mkdir(parents=True)
         shutil.copy(REPOSITORY / ".ci/run", self.path / ".ci")
         (self.path / "README.md").write_text("""eval "$COMMAND" # pip install -q -e '.[test]'\n""")
-        for name in ("affected.py", "build.py", "shards.py"):
+        for name in ("affected.py", "build.py", "changed.py", "shards.py"):
             self.write(f"tests/{name}", (REPOSITORY / "tests" / name).read_text())
         for name, text in FILES.items():
             self.write(name, text)
@@ -203,7 +203,7 @@ def test_variables_of_the_caller_leave_no_test_out(checkout):
     assert checkout.run("readme", command=command, PYTEST_ADDOPTS="-k x", TRIMARAN_SIM_SEEDS="1").returncode == 0
 
 
-@pytest.mark.parametrize("part", ["shard-16", "lint+always", "always+", "--every"])
+@pytest.mark.parametrize("part", ["shard-8", "lint+always", "always+", "--every"])
 def test_unknown_part_is_refused(checkout, part):
     done = checkout.run("readme", part)
     assert done.returncode == 2

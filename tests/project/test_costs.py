@@ -72,7 +72,7 @@ def test_only_files_whose_cases_have_all_passed_are_recorded(tmp_path):
     for folder in ("tests", "docs"):
         (tmp_path / folder).mkdir()
     (tmp_path / "tests/__init__.py").touch()  # this package hides the checkout's
-    for module in ("build", "costs", "reaper", "selection", "shards"):
+    for module in ("build", "changed", "costs", "reaper", "selection", "shards"):
         shutil.copy(REPOSITORY / f"tests/{module}.py", tmp_path / "tests")
     (tmp_path / "docs/guarantees.md").write_text("<!-- test_orphan -->")
     (tmp_path / "tests/test_failing.py").write_text("def test_passing(): pass\ndef test_failing(): assert False\n")

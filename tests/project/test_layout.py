@@ -1,6 +1,7 @@
 """tests/ mirrors the source."""
 
 from tests.build import PACKAGES, REPOSITORY, SOURCE_FOLDERS
+from tests.changed import mirror
 
 TESTS = REPOSITORY / "tests"
 
@@ -12,9 +13,8 @@ def folders_with_tests(root):
 def mirrored_packages():
     """The folder in tests/ for each package and its parent: `kernel/raft`, `plugins/frontend/etcd`, `lib/client/undo`."""
     for path in [path for package in PACKAGES.values() for path in package.rglob("__init__.py")]:
-        names = path.relative_to(REPOSITORY).parent.parts
-        parts = [name.removeprefix("trimaran_") for name in names if name != "trimaran"]
-        yield from ("/".join(parts), "/".join(parts[:-1]))
+        folder = mirror(path.relative_to(REPOSITORY).parent).relative_to("tests")
+        yield from (str(folder), str(folder.parent))
 
 
 def test_every_test_is_in_one_of_the_top_folders():
@@ -30,3 +30,10 @@ def test_folders_of_source_tests_are_named_after_packages():
 def test_every_kind_of_plugin_has_a_folder():
     kinds = {path.parent.name for path in (REPOSITORY / "plugins").glob("*/trimaran_*")}
     assert not [kind for kind in kinds if not folders_with_tests(TESTS / "plugins" / kind)]
+
+
+def test_readme_has_short_tests_of_the_kernel_the_client_the_shared_store_and_the_command_line():
+    listed = (TESTS / "quick.txt").read_text().splitlines()
+    assert {"-m=not long", "tests/kernel"} <= set(listed)
+    for folder in ("tests/lib/client/", "tests/apps/host/shared/", "tests/apps/cli/"):
+        assert any(line.startswith(folder) for line in listed)

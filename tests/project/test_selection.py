@@ -4,13 +4,12 @@ import json
 import re
 import subprocess
 import sys
-from collections import Counter
 from types import SimpleNamespace
 
 import pytest
 
 from tests import selection
-from tests.build import REPOSITORY
+from tests.build import REPOSITORY, SOURCE_FOLDERS
 from tests.shards import ALWAYS, SHARDS
 
 pytestmark = [pytest.mark.long, pytest.mark.source]  # the compiled build does not collect every test
@@ -65,19 +64,13 @@ def test_every_promise_has_a_case_in_each_landing(suite):
     assert not selection.promised_names() - {test.name for test in suite if test.part == ALWAYS}
 
 
-def test_released_surface_and_data_are_in_each_landing(suite):
-    assert {test.part for test in within(suite, "tests/compatibility/released/")} == {ALWAYS}
+@pytest.mark.parametrize("folder", [*SOURCE_FOLDERS, "compatibility/released"])
+def test_whole_folder_is_in_each_landing(suite, folder):
+    assert {test.part for test in within(suite, f"tests/{folder}/")} == {ALWAYS}
 
 
-def test_readme_has_the_short_tests_of_the_kernel():
-    assert {"-m=not long", "tests/kernel"} <= set((REPOSITORY / "tests/quick.txt").read_text().splitlines())
-
-
-def test_simulator_seeds_are_divided_among_the_shards(suite):
-    seeds = within(suite, "tests/apps/testing/sim/test_run.py::test_cluster_under_faults_has_no_violations")
-    counts = Counter(test.part for test in seeds)
-    assert len(seeds) >= 100
-    assert max(counts.values()) <= 25
+def test_rounds_of_the_soak_test_are_divided_among_the_shards(suite):
+    assert len({test.part for test in within(suite, "tests/system/soak/")}) > 1
 
 
 def test_each_run_collects_the_files_of_its_cases(suite):

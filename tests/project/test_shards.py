@@ -7,22 +7,22 @@ import pytest
 
 from tests.build import REPOSITORY
 from tests.selection import promised_names
-from tests.shards import ALWAYS, CHEAP_S, PIECE_S, SHARDS, Case, Cost, Rotation, read_costs, write_costs
+from tests.shards import ALWAYS, CHEAP_S, PIECE_S, SHARDS, Cost, Rotation, read_costs, write_costs
 
-SHORT, LONG, PROMISED = Case("test_short", False), Case("test_long", True), Case("test_promised", True)
+SHORT, LONG, PROMISED = "test_short", "test_long", "test_promised"
 CHEAP, EXPENSIVE = Cost(CHEAP_S, 0.0, 60), Cost(PIECE_S, 0.0, 60)
 
 
 def parts(file, cost, cases):
-    return Rotation({} if cost is None else {file: cost}).parts(file, cases, {PROMISED.name})
+    return Rotation({} if cost is None else {file: cost}).parts(file, cases, {PROMISED})
 
 
 @pytest.mark.parametrize(
     ("file", "cost"),
     [
-        ("tests/plugins/test_cheap.py", CHEAP),
-        ("tests/plugins/test_new.py", None),
-        ("tests/kernel/test_new.py", None),
+        *[(f"tests/{folder}/test_a.py", EXPENSIVE) for folder in ("kernel", "lib/client", "plugins/auth", "apps/cli")],
+        ("tests/system/test_cheap.py", CHEAP),
+        ("tests/system/test_new.py", None),
         ("tests/compatibility/released/test_stored_data.py", EXPENSIVE),
         ("tests/project/test_build.py", EXPENSIVE),
         ("tests/project/test_layering.py", EXPENSIVE),
@@ -39,10 +39,6 @@ def test_expensive_file_is_in_one_shard_except_for_one_case_of_a_promised_test()
     assert found == [SHARDS[0], ALWAYS, SHARDS[0], SHARDS[0]]
 
 
-def test_cases_that_the_readme_runs_are_repeated_only_in_rotation():
-    assert parts("tests/kernel/test_a.py", CHEAP, [SHORT, LONG]) == [SHARDS[0], ALWAYS]
-
-
 @pytest.mark.parametrize(("pieces", "shards"), [(3, 3), (100, len(SHARDS))])
 def test_very_expensive_file_is_divided_into_equal_blocks(pieces, shards):
     found = parts("tests/test_a.py", Cost(pieces * PIECE_S, 0.0, 60), [LONG] * 48)
@@ -50,7 +46,7 @@ def test_very_expensive_file_is_divided_into_equal_blocks(pieces, shards):
 
 
 def test_tests_without_parameters_are_divided_too():
-    found = parts("tests/test_a.py", Cost(2 * PIECE_S, 0.0, 60), [Case(f"test_{name}", True) for name in "abcd"])
+    found = parts("tests/test_a.py", Cost(2 * PIECE_S, 0.0, 60), [f"test_{name}" for name in "abcd"])
     assert Counter(found) == dict.fromkeys(SHARDS[:2], 2)
 
 

@@ -20,7 +20,6 @@ def test_every_public_module_is_in_the_reference() -> None:
     assert not {*ENTRIES, "trimaran.disk.fsync", "SocketTransport", "StreamLink"} - headings
 
 
-@pytest.mark.long
 @pytest.mark.skipif(sys.platform != "linux", reason="some metrics exist only on Linux")
 def test_reference_is_up_to_date() -> None:
     pytest.importorskip("griffe", reason="needs griffe (the dev extra)")
