@@ -16,8 +16,18 @@ TIDY = (
     "tests/project/manual/test_links.py",
     "tests/project/manual/test_reference.py",
 )
-#: The tests of files outside the source and the tests, by their top folder.
-_OTHER_FOLDERS = {"docs": "tests/project/manual", "deploy": "tests/project/deploy"}
+_MANUAL_TESTS = "tests/project/manual"
+#: The tests of the packages that have no folder of their own: snapshot files, and the offline tools.
+OFFLINE_TESTS = "tests/system/durability"
+#: For the files whose tests no folder mirrors, by the beginning of their paths. The first match counts.
+_ELSEWHERE = {
+    "lib/trimaran_snapshot/": [OFFLINE_TESTS],
+    "lib/trimaran_tools/": [OFFLINE_TESTS, "tests/lib/tools"],
+    "docs/examples/": ["tests/project/examples"],
+    "docs/": [_MANUAL_TESTS],
+    "deploy/": ["tests/project/deploy"],
+    ".ci/": ["tests/project"],
+}
 
 
 def git(*arguments):
@@ -47,10 +57,11 @@ def mirror(path):
 def tests_of(path):
     """The files and folders with the tests of one changed file, which may have been deleted."""
     top = path.parts[0]
-    if top in _OTHER_FOLDERS:
-        return [_OTHER_FOLDERS[top]]
+    for beginning, tests in _ELSEWHERE.items():
+        if str(path).startswith(beginning):
+            return tests
     if path.suffix == ".md" and top not in SOURCE_FOLDERS:
-        return [_OTHER_FOLDERS["docs"]]
+        return [_MANUAL_TESTS]
     if path.match("test_*.py") and top == "tests":
         return [str(path)] if Path(path).exists() else []
     if top in SOURCE_FOLDERS:
@@ -58,7 +69,7 @@ def tests_of(path):
     for folder in path.parents:
         if TESTS in folder.parents and any(Path(folder).rglob("test_*.py")):
             return [str(folder)]
-    return _readme_tests()  # such as pyproject.toml and tests/conftest.py, which concern all tests
+    return [*_readme_tests(), "tests/project"]  # such as pyproject.toml and tests/conftest.py, which concern all tests
 
 
 def _readme_tests():

@@ -1,6 +1,6 @@
 """The two rules that put each test case in exactly one part: `always`, or one of the shards. Knows nothing of pytest.
 
-Always: the folders that mirror the source, whatever has changed, because a fresh clone cannot tell which of its commits are
+Always: the tests of every package, whatever has changed, because a fresh clone cannot tell which of its commits are
 new. Of the other folders: new and cheap files, the released surface and data, the checks of the layering, the links and the
 generated reference, and the first case of each test that docs/guarantees.md names.
 In rotation: all other cases, in shards of equal recorded cost.
@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from tests.build import SOURCE_FOLDERS
-from tests.changed import TIDY
+from tests.changed import OFFLINE_TESTS, TIDY
 
 ALWAYS = "always"
 SHARDS = tuple(f"shard-{number}" for number in range(8))
@@ -89,4 +89,8 @@ class Rotation:
 
     def _is_always(self, file):
         cost = self._costs.get(file)
-        return cost is None or cost.total_s <= CHEAP_S or file.startswith((*_MIRRORS, _RELEASED, _BUILD, *TIDY))
+        return (
+            cost is None
+            or cost.total_s <= CHEAP_S
+            or file.startswith((*_MIRRORS, OFFLINE_TESTS, _RELEASED, _BUILD, *TIDY))
+        )

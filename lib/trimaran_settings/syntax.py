@@ -18,7 +18,7 @@ from typing import Any, Final, NamedTuple
 
 from trimaran.api.quantities import parse_duration as parse_duration
 from trimaran.api.quantities import parse_integer
-from trimaran_support.locations import stray_characters
+from trimaran_support.locations import stray_characters, typed_path
 
 _UNITS_S: Final = {"s": 1.0, "m": 60.0, "h": 3600.0}
 _BOOLEANS: Final = {
@@ -125,8 +125,7 @@ def _file(value: Any) -> str:
 
 
 def _path(value: Any) -> Path:
-    text = _file(value)
-    path = Path(text).absolute() if text.startswith("./~") else Path(text)  # Path drops the dot
+    path = typed_path(_text(value))
     if path.is_file():
         raise ValueError(f"{str(path)!r} is a file, not a directory.")
     return path

@@ -8,7 +8,7 @@ from __future__ import annotations
 import os
 import re
 import threading
-from pathlib import PurePath
+from pathlib import Path, PurePath
 from typing import Final
 
 _RESOLVE_S: Final = 2.0
@@ -57,6 +57,12 @@ def path_mistake(text: str) -> str | None:
     return stray_characters(text) or (
         like_a_url if _LIKE_A_URL.match(os.path.splitdrive(text)[1]) else unexpanded_variable(text)
     )
+
+
+def typed_path(text: str | os.PathLike[str]) -> Path:
+    """Expand a leading `~`. The result may be expanded again: ./~/x becomes absolute, because Path drops the dot."""
+    path = Path(os.path.expanduser(text))
+    return path.absolute() if os.fspath(text).startswith("./~") else path
 
 
 def joined(directory: str, path: str) -> str:

@@ -35,6 +35,8 @@ def _in_the_repository(monkeypatch):
         ("tests/lib/settings/test_home.py", "tests/lib/settings/test_home.py"),
         ("tests/kernel/raft/scenarios/prevote.txt", "tests/kernel/raft"),
         ("docs/locks.md", "tests/project/manual"),
+        ("docs/examples/shop/shop.py", "tests/project/examples"),
+        ("lib/trimaran_snapshot/bolt.py", "tests/system/durability"),
         ("README.md", "tests/project/manual"),
         ("deploy/chart/values.yaml", "tests/project/deploy"),
     ],
@@ -43,10 +45,10 @@ def test_changed_file_selects_its_tests(changed, tests):
     assert selected(changed) == {tests}
 
 
-def test_every_package_selects_tests_in_its_own_top_folder():
-    for package in (path.relative_to(REPOSITORY) for path in PACKAGES.values()):
-        (tests,) = selected(f"{package}/__init__.py")
-        assert tests.startswith(f"tests/{package.parts[0]}")
+def test_every_package_but_the_kernel_has_a_folder_of_its_own():
+    for name, path in PACKAGES.items():
+        depths = {tests.count("/") for tests in selected(f"{path.relative_to(REPOSITORY)}/__init__.py")}
+        assert min(depths) >= 2 or name == "trimaran", name
 
 
 def test_file_that_concerns_all_tests_selects_the_readmes_and_none_twice():

@@ -64,7 +64,7 @@ def test_every_promise_has_a_case_in_each_landing(suite):
     assert not selection.promised_names() - {test.name for test in suite if test.part == ALWAYS}
 
 
-@pytest.mark.parametrize("folder", [*SOURCE_FOLDERS, "compatibility/released"])
+@pytest.mark.parametrize("folder", [*SOURCE_FOLDERS, "system/durability", "compatibility/released"])
 def test_whole_folder_is_in_each_landing(suite, folder):
     assert {test.part for test in within(suite, f"tests/{folder}/")} == {ALWAYS}
 

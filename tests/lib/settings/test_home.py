@@ -57,6 +57,9 @@ def test_dot_before_the_tilde_keeps_it_literal(home, opener):
         assert store.get("k").value == b"v"
     assert CliRunner().invoke(main, ["get", "k", "--endpoints", "./~/data"]).stdout == "k\nv\n"
     assert CliRunner().invoke(main, ["check", "./~/data"]).exit_code == 0
+    for words in ("save ./~/saved --endpoints ./~/data", "status ./~/saved", "restore ./~/saved --data-dir ./~/new"):
+        result = CliRunner().invoke(main, ["snapshot", *words.split()])
+        assert result.exit_code == 0, result.output
     assert not list(home.iterdir())
 
 
