@@ -9,6 +9,8 @@ from typing import Any
 
 import click
 
+from trimaran.failures import reason_of
+from trimaran.file_status import is_dir
 from trimaran.hooks.storage import StorageError
 from trimaran.node import NodeConfig
 from trimaran_backup.catalog import Catalog, Finding, Target, catalogs, is_archive
@@ -165,11 +167,15 @@ def names_archive(source: Path | S3Url, target: Target) -> bool:
     if ArchiveFile.parse(str(source).rpartition("/")[2]):
         raise ArchiveError(f"{source} is part of a continuous backup: pass its folder, with --to or --to-rev")
     if isinstance(source, Path):
-        if not is_latest and not source.is_dir():
+        try:
+            is_folder = is_dir(source)
+        except OSError as error:
+            raise ArchiveError(f"cannot read {source}: {reason_of(error)}") from error
+        if not is_latest and not is_folder:
             raise ArchiveError(
                 f"{source} is a single snapshot: --to, --to-rev and --to-index need the --backup-url of a cluster"
             )
-        return source.is_dir()
+        return is_folder
     if not is_latest:
         return True
     try:

@@ -21,6 +21,8 @@ from google.protobuf.message import Message
 from trimaran.api import messages as pb
 from trimaran.api.errors import ApiError, StatusCode, StatusError
 from trimaran.api.services import RPCS
+from trimaran.failures import reason_of
+from trimaran.file_status import is_dir
 from trimaran_cli.ctl.calls import members_of
 from trimaran_cli.ctl.exits import Failed, bad_args
 from trimaran_cli.ctl.flags import Settings, command
@@ -54,7 +56,11 @@ def console(settings: Settings, words: tuple[str, ...], port: int, write: bool) 
 
     It prints an address with a secret token. Anyone on this machine who knows it has this command's access to the store.
     """
-    if len(words) != 1 or not os.path.isdir(directory := os.path.abspath(os.path.expanduser(words[0]))):
+    try:
+        is_valid = len(words) == 1 and is_dir(directory := os.path.abspath(os.path.expanduser(words[0])))
+    except OSError as error:
+        raise click.ClickException(f"cannot read {words[0]}: {reason_of(error)}") from error
+    if not is_valid:
         bad_args("console expects the directory of a store, such as ./data")
 
     async def serve(client: RemoteClient) -> None:

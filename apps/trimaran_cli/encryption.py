@@ -9,6 +9,7 @@ from pathlib import Path
 
 import click
 
+from trimaran.file_status import exists
 from trimaran.flock import wait_for_lock
 from trimaran.platforms import require_posix
 from trimaran_cipher.cipher import Key, new_key
@@ -44,8 +45,11 @@ def add_key(file: Path) -> None:
     """
     key = new_key()
     with _locked(file):
-        old = read_key_file(file) if file.exists() else KeyFile(key, ())
-        write_key_file(file, KeyFile(old.active, (*old.keys, key)))
+        if exists(file):
+            old = read_key_file(file)
+            write_key_file(file, KeyFile(old.active, (*old.keys, key)))
+        else:
+            write_key_file(file, KeyFile(key, (key,)), is_new=True)
     click.echo(key.id)
     click.echo(f"Back up {file}: data cannot be recovered without its key.", err=True)
 
@@ -97,13 +101,16 @@ def restore_key(file: Path, key_id: str, source: Path | None) -> None:
     """Put the removed key ID back into FILE, as a standby. If FILE does not exist, it is created with that key active."""
     source = source or retired_path(file, key_id)
     with _locked(file):
-        old = read_key_file(file) if file.exists() else None
+        old = read_key_file(file) if exists(file) else None
         if old is not None and any(key.id == key_id for key in old.keys):
             return
-        if not source.exists():
+        if not exists(source):
             raise click.ClickException(f"{source} does not exist: pass a key file that has key {key_id} with --from")
         key = _find(source, read_key_file(source), key_id)
-        write_key_file(file, KeyFile(key, (key,)) if old is None else old._replace(keys=(key, *old.keys)), like=source)
+        if old is None:
+            write_key_file(file, KeyFile(key, (key,)), like=source, is_new=True)
+        else:
+            write_key_file(file, old._replace(keys=(key, *old.keys)))
 
 
 @encryption.command("list-keys")

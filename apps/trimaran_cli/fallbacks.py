@@ -11,6 +11,8 @@ from collections.abc import Collection, Mapping
 from pathlib import Path
 from typing import Any, Final
 
+from trimaran.failures import reason_of
+from trimaran.file_status import is_file
 from trimaran.node import ConfigError
 from trimaran_cli.protections import is_plain
 
@@ -69,7 +71,12 @@ def check_data_dir(chosen: Path | None) -> None:
 
 
 def _has_member(data_dir: Path) -> bool:
-    return os.path.isfile(data_dir / "member")
+    try:
+        return is_file(data_dir / "member")
+    except PermissionError:  # this user's member cannot have run there
+        return False
+    except OSError as error:
+        raise ConfigError(f"data directory {data_dir} cannot be read: {reason_of(error)}") from error
 
 
 def _flag(name: str) -> str:

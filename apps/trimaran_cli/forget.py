@@ -8,6 +8,7 @@ import click
 
 from trimaran.disk.datadir import LOCK, is_used
 from trimaran.failures import StartupError
+from trimaran.file_status import exists
 from trimaran_backup.tenure import read_tenure, write_tenure
 from trimaran_cli.offline import OfflineCommand
 from trimaran_cli.values import UserPath
@@ -29,7 +30,7 @@ def forget(data_dir: Path, names: tuple[str, ...]) -> None:
     """
     run = RunDirectory(data_dir)
     try:
-        if not (is_used(data_dir) or run.path.exists()):
+        if not (is_used(data_dir) or exists(run.path)):
             raise click.ClickException(f"{data_dir} is not a store's data directory")
         facts = run.observe()
         running = facts.terms.protections() if facts.terms and facts.clients else []

@@ -9,6 +9,7 @@ import click
 
 from trimaran import __version__
 from trimaran.disk.listing import names_in
+from trimaran.file_status import exists, is_dir
 from trimaran.hooks.loader import KINDS, installed
 from trimaran_cli.scaffold import SCAFFOLDS, InvalidNameError, check_name, distribution_of, render
 from trimaran_cli.values import UserPath
@@ -68,7 +69,7 @@ def _check_free(kind: str, name: str) -> None:
 
 
 def _write(target: Path, rendered: dict[str, str]) -> None:
-    if target.exists() and (not target.is_dir() or names_in(target)):
+    if exists(target) and (not is_dir(target) or names_in(target)):
         raise click.ClickException(f"{target} already exists and will not be overwritten: use another --into")
     for path, text in rendered.items():
         file = target / path

@@ -19,6 +19,7 @@ from typing import Any, TypeVar
 import click
 from click.core import ParameterSource
 
+from trimaran.file_status import is_dir, seems
 from trimaran.node import ConfigError, NodeConfig
 from trimaran_cli import fallbacks
 from trimaran_cli.health_check import SOCKET_VARIABLE
@@ -337,7 +338,7 @@ def require_destination(ctx: click.Context) -> None:
 def _is_other_location(path: Path) -> bool:
     """An application that opens member.toml would silently leave its cluster for a directory with that name."""
     is_like_url = re.match(r"\w\w+:/", path.as_posix()) is not None
-    return has_config_name(str(path)) or (is_like_url and not path.is_dir())
+    return has_config_name(str(path)) or (is_like_url and not seems(is_dir, path))
 
 
 def warn_of_unused_member_settings(ctx: click.Context, *, into_log: bool) -> None:

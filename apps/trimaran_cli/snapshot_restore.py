@@ -147,7 +147,7 @@ def restore(
                     )
     except ConfigError as error:
         raise click.UsageError(str(error)) from error
-    except (RestoreError, ArchiveError, StorageError, PluginError, SharedLogError, AwayError) as error:
+    except (RestoreError, ArchiveError, StorageError, PluginError, SharedLogError, AwayError, OSError) as error:
         raise click.ClickException(str(error)) from error
     if made is not None:
         click.echo(f"restored into {flags['order']}: revision {restored.revision}, {restored.records} records")

@@ -14,6 +14,7 @@ from typing import NamedTuple
 import click
 import trio
 
+from trimaran.file_status import exists, is_file
 from trimaran.hooks.storage import StorageError
 from trimaran_cipher.files import StreamEncoder
 from trimaran_cipher.keyring import Keyring
@@ -21,7 +22,7 @@ from trimaran_cli.ctl.exits import Failed, bad_args
 from trimaran_cli.ctl.flags import Settings, command
 from trimaran_cli.ctl.grammar import flag
 from trimaran_cli.ctl.progress import counting
-from trimaran_cli.ctl.session import for_long_calls, run
+from trimaran_cli.ctl.session import run
 from trimaran_cli.interrupts import unwinding_on_signals
 from trimaran_cli.key_file_flag import key_file_flag
 from trimaran_client.recipes.snapshot import (
@@ -113,7 +114,7 @@ def _report(location: object, saved: SavedSnapshot, *, err: bool = False) -> Non
 
 def _save_to_file(settings: Settings, file: Path, encoding: _Encoding) -> SavedSnapshot:
     # The final rename would replace a device, a named pipe or the link /dev/stdout.
-    if file.parent == Path("/dev") or (file.exists() and not file.is_file()):
+    if file.parent == Path("/dev") or (exists(file) and not is_file(file)):
         raise Failed(f"{file} is not a regular file", next_step="name a file, or pass - for standard output")
     return _save(
         settings, lambda client, progress: save_snapshot(client, file, progress=progress, **encoding._asdict())
@@ -167,7 +168,7 @@ _Transfer = Callable[[RemoteClient, SnapshotProgress], Awaitable[SavedSnapshot]]
 
 
 def _save(settings: Settings, transfer: _Transfer) -> SavedSnapshot:
-    return run(for_long_calls(settings), lambda client: _with_progress(transfer, client))
+    return run(settings, lambda client: _with_progress(transfer, client))
 
 
 async def _with_progress(transfer: _Transfer, client: RemoteClient) -> SavedSnapshot:

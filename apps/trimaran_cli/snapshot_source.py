@@ -12,6 +12,7 @@ from typing import Any
 
 import click
 
+from trimaran.file_status import is_file, seems
 from trimaran.hooks.storage import StorageError
 from trimaran_cli.ctl.progress import counting
 from trimaran_cli.values import UserPath
@@ -34,7 +35,7 @@ class SnapshotSource(UserPath):
                 self.fail("standard input is a terminal: redirect it, or name a file", param, ctx)
             return STDIN
         if not str(value).startswith(SCHEME):
-            if (mistake := path_mistake(str(value))) and not os.path.isfile(value):
+            if (mistake := path_mistake(str(value))) and not seems(is_file, value):
                 self.fail(f"expected a path or an s3:// URL, but {mistake}", param, ctx)
             path = Path(os.fsdecode(super().convert(value, param, ctx)))
             return path.absolute() if path == STDIN or path_mistake(str(path)) else path  # Path drops a leading ./
@@ -47,7 +48,7 @@ class SnapshotSource(UserPath):
 @contextmanager
 def local_file(source: Path | S3Url) -> Iterator[Path]:
     """The file itself, or a temporary copy of a pipe or an object. Raises RestoreError, which names the source."""
-    if isinstance(source, Path) and source != STDIN and source.is_file():
+    if isinstance(source, Path) and source != STDIN and seems(is_file, source):  # or the copy reports the error
         yield source
         return
     with temporary_folder() as folder:

@@ -9,6 +9,8 @@ from typing import Any
 import click
 from click.core import ParameterSource
 
+from trimaran.failures import reason_of
+from trimaran.file_status import exists
 from trimaran.node import ConfigError, NodeConfig
 from trimaran_cli.settings import F, file_flag, setting_flag, take_file
 from trimaran_settings.plugin_options import PluginOptions, with_option_flags
@@ -29,7 +31,11 @@ def stopped_member(
 
 
 def _take_known(ctx: click.Context, param: click.Parameter, path: Path | None) -> PluginOptions:
-    if path is not None and not path.exists():
+    try:
+        is_missing = path is not None and not exists(path)
+    except OSError as error:
+        raise click.BadParameter(f"cannot read {path}: {reason_of(error)}", ctx, param) from error
+    if is_missing:
         if ctx.get_parameter_source(param.name or "") is ParameterSource.ENVIRONMENT:
             return {}  # the variable is meant for a member, and this host may not run one
         raise click.BadParameter(f"{path} does not exist", ctx, param)

@@ -12,6 +12,7 @@ from typing import Final
 
 from trimaran.api.policy import AdmissionCheck, Request
 from trimaran.disk.datadir import read_format
+from trimaran.file_status import exists
 from trimaran.hooks.loader import ADMISSION, OBSERVER, installed
 from trimaran.node import ConfigError
 from trimaran.runtime.storage.repair_files import is_clustered
@@ -107,7 +108,7 @@ def _record(run: RunDirectory) -> Record:
     is_current = terms is None or series(terms.version) >= _RECORDED_SINCE
     if is_current and (record := read_record(run.data_dir)):
         return record
-    if run.terms.exists():  # a program has run with settings that it did not record, such as an audit log
+    if exists(run.terms):  # a program has run with settings that it did not record, such as an audit log
         raise ConfigError(f"{run.data_dir} has no current {FILE}, which commands need: start the store's program once")
     # Nothing is known about the program's checks.
     return Record({"auto_compaction_retention": "0"}, ["admission"], has_network=False, protections=[])

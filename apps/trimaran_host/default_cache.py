@@ -13,6 +13,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
+from trimaran.file_status import exists
 from trimaran.hooks.loader import Plugins
 from trimaran.hooks.log import Logger
 from trimaran.hooks.storage import StorageError
@@ -64,9 +65,9 @@ def _check(path: Path) -> None:
 
 
 def _delete(path: Path, log: Logger) -> None:
-    if not path.exists():
-        return
     try:
+        if not exists(path):
+            return
         with closing(CacheDirectory(path)) as directory:
             directory.clear()
     except (StorageError, OSError) as problem:

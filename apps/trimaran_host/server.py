@@ -14,6 +14,7 @@ import trimaran
 from trimaran.disk.datadir import is_open_here
 from trimaran.disk.fsync import replace_file
 from trimaran.failures import StartupError, failures_of
+from trimaran.file_status import is_dir
 from trimaran.node import Node
 from trimaran_client.file_locks import LockFile
 from trimaran_host.shared.decision import Role
@@ -41,7 +42,12 @@ def mark_earlier_backup(data_dir: Path) -> None:
 async def sharing_as_server(node: Node, settings: Mapping[str, Any]) -> AsyncIterator[None]:
     """Share a server's store through its directory, without creating that. The server also runs if this fails."""
     run = RunDirectory(node.config.data_dir.absolute())
-    if not (is_open_here(run.data_dir) or (node.status().storage is None and run.data_dir.is_dir())):
+    try:
+        has_directory = is_open_here(run.data_dir) or (node.status().storage is None and is_dir(run.data_dir))
+    except OSError as error:
+        _warn_not_shared(node, error)
+        has_directory = False
+    if not has_directory:
         yield
         return
     terms = Terms(trimaran.__version__, comparable(settings, node.config), is_server=True)
@@ -70,9 +76,12 @@ async def _share_until(node: Node, run: RunDirectory, terms: Terms, started: tri
                 started.set()
                 await _until_removed(lock, stopping)
     except* (OSError, StartupError) as group:
-        reason = str(failures_of(group)[0])
-        node.log.warning("directory_not_shared", reason=reason, next_step="connect to a client URL instead")
+        _warn_not_shared(node, failures_of(group)[0])
     started.set()
+
+
+def _warn_not_shared(node: Node, error: BaseException) -> None:
+    node.log.warning("directory_not_shared", reason=str(error), next_step="connect to a client URL instead")
 
 
 async def _until_removed(lock: LockFile, stopping: trio.Event) -> None:

@@ -22,6 +22,7 @@ from trimaran.api import messages as pb
 from trimaran.api.call import Internal
 from trimaran.api.errors import ApiError, LeaseNotFound, NotSupportedForLearner, PermissionDenied
 from trimaran.failures import StartupError
+from trimaran.file_status import exists
 from trimaran.hooks.frontend import FrontendOptions
 from trimaran.hooks.loader import Plugins, make_options
 from trimaran.node import Node
@@ -122,10 +123,10 @@ async def poll_until(condition: Callable[[], object], pause_s: float = IDLE_POLL
 
 async def _listen_on_request(run: RunDirectory, lock: LockFile, listen: Callable[[], None]) -> None:
     def take_request() -> bool:
-        if not ((request := run.data_dir / SOCKET_REQUEST).exists() and lock.is_in_place()):
+        if not (exists(request := run.data_dir / SOCKET_REQUEST) and lock.is_in_place()):
             return False
         request.unlink()
-        return not run.socket.exists()
+        return not exists(run.socket)
 
     await poll_until(take_request)
     listen()

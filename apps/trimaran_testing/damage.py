@@ -5,6 +5,9 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
+from trimaran.disk.listing import matching
+from trimaran.file_status import is_file
+
 #: Long enough to occur only where the entry is, and short enough to fit between the headers of a format's pages.
 _PIECE_BYTES = 32
 #: A piece with fewer different bytes may be padding or a header. Random data has more, even in hexadecimal.
@@ -29,7 +32,7 @@ def pieces_written(before: Files, after: Files) -> list[bytes]:
 
 def damage_copies(path: Path, pieces: Sequence[bytes]) -> list[str]:
     """Flip one bit in every copy of one piece below `path`. Returns the changed files: none if no piece is found."""
-    files = {each: each.read_bytes() for each in sorted(path.rglob("*")) if each.is_file()}
+    files = {each: each.read_bytes() for each in matching(path, "**/*") if is_file(each)}
     middle = len(pieces) // 2  # the first and last pieces may be part of the neighbouring records
     for piece in [*pieces[middle:], *pieces[:middle]]:
         if found := [file for file, data in files.items() if piece in data]:

@@ -18,6 +18,7 @@ from importlib.util import spec_from_file_location
 from types import ModuleType
 from typing import Any
 
+from trimaran.file_status import is_file
 from trimaran_testing.pickling import NotTransferableError, dumps, loads
 
 #: By module name: its file, and its folders if it is a package.
@@ -129,7 +130,7 @@ class _FileFinder:
 
     def find_spec(self, name: str, *_: object) -> ModuleSpec | None:
         file, folders = self._places.get(name, (None, None))
-        if file is None or not os.path.isfile(file):
+        if file is None or not is_file(file):
             return None
         return spec_from_file_location(name, file, submodule_search_locations=folders)
 

@@ -27,7 +27,9 @@ from unittest import SkipTest
 import trio
 
 from trimaran.api import errors
+from trimaran.disk.listing import matching
 from trimaran.failures import StartupError
+from trimaran.file_status import is_file
 from trimaran.hooks.loader import Plugins
 from trimaran.hooks.storage import StoragePlugin
 from trimaran.mvcc.batch import WriteBatch
@@ -350,7 +352,7 @@ def _damage_state(config: NodeConfig) -> None:
     """Write a stray pair, which also damages a state on a server. Then invert the start of each file that this changed."""
 
     def files() -> dict[Path, bytes]:
-        return {each: each.read_bytes() for each in config.data_dir.rglob("*") if each.is_file()}
+        return {each: each.read_bytes() for each in matching(config.data_dir, "**/*") if is_file(each)}
 
     before, batch = files(), WriteBatch()
     batch.put("meta", b"stray", b"v")

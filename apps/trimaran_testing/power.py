@@ -17,6 +17,9 @@ from pathlib import Path
 from typing import Final, NamedTuple
 from unittest import SkipTest
 
+from trimaran.disk.listing import matching
+from trimaran.file_status import is_file
+
 _CACHESTAT: Final = 451
 _PAGE_BYTES: Final = 4096
 
@@ -43,7 +46,7 @@ class PowerCut:
 
     def look(self) -> None:
         """Raises SkipTest if there are no files: the store keeps its data elsewhere."""
-        files = [path for path in sorted(self._folder.rglob("*")) if path.is_file()]
+        files = [path for path in matching(self._folder, "**/*") if is_file(path)]
         if not files:
             raise SkipTest("the store has no files in its directory")
         keys = [(path.relative_to(self._folder), path.stat().st_ino) for path in files]

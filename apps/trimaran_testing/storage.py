@@ -29,6 +29,8 @@ from typing import Any, ClassVar, NamedTuple
 from unittest import SkipTest
 
 from trimaran.disk.directory_id import new_directory_id
+from trimaran.disk.listing import matching
+from trimaran.file_status import exists, is_file
 from trimaran.hooks import storage as seam
 from trimaran.hooks.loader import Plugins, make_options
 from trimaran.hooks.storage import LogStore, StateStore, StorageError, StorageLockedError, StorageOptions
@@ -97,7 +99,7 @@ class _Crashes:
     ) -> None:
         self._check_on_disk(path)
         with closing(fill(path)):
-            if sum(each.stat().st_size for each in path.rglob("*") if each.is_file()) > len(_PROBE) // 2:
+            if sum(each.stat().st_size for each in matching(path, "**/*") if is_file(each)) > len(_PROBE) // 2:
                 raise SkipTest("the store has its files in the data directory, which the kernel locks")
             with spawned(self, partial(_try_to_read, read, path)) as child:
                 equal(child.rest(), ["locked"], "the result in a second process while the first has the store open")
@@ -415,7 +417,7 @@ class StorageContract(_LogCrashTests, _StateCrashTests):
         stores.log.load()
         stores.log.append([entry(1)], None)
         stores.state.commit(_batch(1))
-        if any(path.is_file() for path in tmp_path.rglob("*")):
+        if any(is_file(path) for path in matching(tmp_path, "**/*")):
             stores.close()
             raise SkipTest("the store has its files in the data directory")
         with closing(stores), spawned(self, partial(_try_to_read, self._load_both, tmp_path)) as child:
@@ -441,7 +443,7 @@ class StorageContract(_LogCrashTests, _StateCrashTests):
             stores.state.commit(_batch(number))
         stores.state.sync()
         stores.close()
-        intact = {each: each.read_bytes() for each in sorted(tmp_path.rglob("*")) if each.is_file()}
+        intact = {each: each.read_bytes() for each in matching(tmp_path, "**/*") if is_file(each)}
         for path, whole in intact.items():
             for left in (len(whole) // 2, 0):
                 path.write_bytes(whole[:left])
@@ -474,10 +476,10 @@ class StorageContract(_LogCrashTests, _StateCrashTests):
 
 def _put_back(directory: Path, files: dict[Path, bytes]) -> None:
     """Leave exactly these files. Opening a state may have run its library's recovery, which changes others too."""
-    for added in {each for each in directory.rglob("*") if each.is_file()} - files.keys():
+    for added in {each for each in matching(directory, "**/*") if is_file(each)} - files.keys():
         added.unlink()
     for path, content in files.items():
-        if not path.exists() or path.read_bytes() != content:
+        if not exists(path) or path.read_bytes() != content:
             path.parent.mkdir(parents=True, exist_ok=True)
             path.write_bytes(content)
 
@@ -498,7 +500,7 @@ def _write_until_refused(
     try:
         for _ in range(_WRITES_MAX // 3):
             emit(f"done {write()}")
-        largest = max((each.stat().st_size for each in path.rglob("*") if each.is_file()), default=0)
+        largest = max((each.stat().st_size for each in matching(path, "**/*") if is_file(each)), default=0)
         for limit in (largest + 10_000, 0):
             refuse_growth(limit)
             for _ in range(_WRITES_MAX):

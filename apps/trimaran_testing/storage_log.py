@@ -15,6 +15,8 @@ from pathlib import Path
 from typing import ClassVar
 from unittest import SkipTest
 
+from trimaran.disk.listing import matching
+from trimaran.file_status import is_file
 from trimaran.hooks import storage as seam
 from trimaran.hooks.storage import LogContents, LogStore, StorageCorruptError
 from trimaran.order import Entry, EntryKind, HardState
@@ -48,14 +50,14 @@ def run_of(first: int, last: int, term: int = 1) -> list[Entry]:
 
 def files_below(path: Path) -> dict[str, bytes | None]:
     """Everything below a directory, with the content of each file."""
-    found = sorted(path.rglob("*"))
-    return {str(each.relative_to(path)): each.read_bytes() if each.is_file() else None for each in found}
+    found = matching(path, "**/*")
+    return {str(each.relative_to(path)): each.read_bytes() if is_file(each) else None for each in found}
 
 
 def files_open_below(path: Path) -> list[str]:
     """The files of a directory that this process has open. Linux only; empty elsewhere."""
     found = []
-    for descriptor in Path("/proc/self/fd").glob("*"):
+    for descriptor in matching(Path("/proc/self/fd"), "*"):
         try:
             target = descriptor.readlink()
         except OSError:

@@ -19,6 +19,7 @@ from typing import Any, Final, NamedTuple
 
 import trio
 
+from trimaran.disk.listing import matching
 from trimaran.hooks import tasks as interface
 from trimaran.hooks.loader import PluginError, make_options
 from trimaran.hooks.tasks import Task, TaskOptions, TaskPlugin
@@ -65,9 +66,9 @@ class TaskContract(ABC):
     @promised(TaskPlugin, "It should only check the options")
     def test_open_creates_no_files(self, tmp_path: Path) -> None:
         example = self.open(tmp_path)
-        before = set(tmp_path.rglob("*"))
+        before = set(matching(tmp_path, "**/*"))
         _open(example.plugin, example.options)
-        equal(sorted(set(tmp_path.rglob("*")) - before), [], "the files that `open` has created")
+        equal(sorted(set(matching(tmp_path, "**/*")) - before), [], "the files that `open` has created")
 
     @promised(interface, "also while the task is not running there")
     def test_metrics_are_valid_before_the_first_run(self, tmp_path: Path) -> None:

@@ -8,6 +8,8 @@ from __future__ import annotations
 from pathlib import Path
 from typing import NamedTuple
 
+from trimaran.file_status import exists, seems
+
 
 class Build(NamedTuple):
     #: "compiled" or "pure Python".
@@ -32,10 +34,10 @@ def running_build() -> Build:
 def source_commit() -> str:
     """The abbreviated commit, with "-dirty" if files were modified; "unknown" without a record or a git checkout."""
     package = Path(__file__).resolve().parent
-    if (record := package / "commit.txt").exists():
+    if seems(exists, record := package / "commit.txt"):
         return record.read_text(encoding="utf-8").strip()
     root = package.parent.parent
-    if not (root / ".git").exists():  # git would find an unrelated repository further up
+    if not seems(exists, root / ".git"):  # git would find an unrelated repository further up
         return "unknown"
     import subprocess
 

@@ -9,6 +9,7 @@ import base64
 from pathlib import Path
 from typing import NamedTuple
 
+from trimaran.file_status import exists
 from trimaran.hooks.storage import StorageError
 from trimaran_cipher.cipher import Key
 from trimaran_support.key_files import write_private
@@ -78,11 +79,14 @@ def _parse(place: str, line: str) -> tuple[str, Key]:
     return role, key
 
 
-def write_key_file(path: Path, contents: KeyFile, like: Path | None = None) -> None:
-    """Replace the file atomically and durably. It keeps its owner and mode; a new file gets those of `like`, or 0600."""
+def write_key_file(path: Path, contents: KeyFile, like: Path | None = None, *, is_new: bool = False) -> None:
+    """Replace the file atomically and durably. It keeps its owner and mode; a new file gets those of `like`, or 0600.
+
+    If it `is_new`, an existing file is an error, and stays unchanged.
+    """
     lines = [f"{contents.role(key)} {key.id} {base64.b64encode(key.secret).decode()}\n" for key in contents.keys]
     path = path.resolve()
     try:
-        write_private(path, "".join(lines).encode(), like=path if path.exists() else like)
+        write_private(path, "".join(lines).encode(), like=path if exists(path) else like, is_new=is_new)
     except OSError as error:
         raise KeyFileError(f"cannot write the key file {path}: {error.strerror or error}") from error

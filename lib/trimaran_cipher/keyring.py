@@ -12,6 +12,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 
+from trimaran.file_status import exists, seems
 from trimaran.hooks.log import Logger, QuietLog
 from trimaran.hooks.storage import StorageCorruptError, StorageError, StorageForeignError, StorageUnrecognizedError
 from trimaran_cipher.cipher import HEADER_BYTES, Key, key_id_of
@@ -144,7 +145,7 @@ class Keyring:
             return StorageUnrecognizedError(f"{what} is not encrypted, or is damaged: see docs/encryption.md")
         if not any(_is_alike(sealed[:HEADER_BYTES], header) for header in self._by_header):
             advice = "use the key file that has it"
-            if os.path.exists(retired_path(self.path, key_id)):
+            if seems(exists, retired_path(self.path, key_id)):
                 advice = f"put it back with `trimaran encryption restore-key {self.path} {key_id}`"
             return StorageForeignError(f"{what} is encrypted with key {key_id}, which is not in {self.path}: {advice}")
         return StorageCorruptError(f"{what} failed authentication: it is damaged or was tampered with")

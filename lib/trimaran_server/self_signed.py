@@ -18,6 +18,7 @@ from urllib.parse import urlsplit
 
 from trimaran.disk.datadir import make_dirs
 from trimaran.disk.fsync import replace_file
+from trimaran.file_status import exists
 from trimaran.hooks.frontend import TlsFiles
 from trimaran.hooks.storage import StorageError
 from trimaran.hooks.transport import PeerTlsFiles
@@ -47,7 +48,7 @@ def _files(data_dir: Path, side: str, urls: Sequence[str], years: int) -> tuple[
     folder = data_dir.absolute() / "fixtures" / side
     cert, key = folder / "cert.pem", folder / "key.pem"
     try:
-        if not (cert.exists() and key.exists() and _is_valid(cert.read_bytes(), key.read_bytes())):
+        if not (exists(cert) and exists(key) and _is_valid(cert.read_bytes(), key.read_bytes())):
             make_dirs(folder)
             cert_pem, key_pem = make_certificate([urlsplit(url).hostname or "localhost" for url in urls or [""]], years)
             replace_file(key, key_pem)

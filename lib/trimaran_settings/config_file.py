@@ -16,6 +16,7 @@ from difflib import get_close_matches
 from pathlib import Path
 from typing import Any
 
+from trimaran.file_status import exists, seems
 from trimaran.runtime.base.config import ConfigError
 from trimaran_settings.etcd_settings import (
     MISTAKEN_KEYS,
@@ -128,7 +129,7 @@ class ConfigFile:
         written, folder = Path(str(self.values.get("data-dir", "/"))), self.path.parent
         if written != data_dir or os.path.realpath(written) == os.path.realpath(folder / written):
             return None
-        if self.path.name != "member.toml" and not os.path.exists(folder / written):
+        if self.path.name != "member.toml" and not seems(exists, folder / written):
             return None
         return (
             f"{self.place('data-dir')}: data-dir is relative to the working directory, so it means {written.absolute()}, "

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-import os
 from typing import Final
+
+from trimaran.file_status import is_dir, seems
 
 YAML_SUFFIXES: Final = (".yaml", ".yml")
 
 
 def has_config_name(path: str) -> bool:
     """Whether the path is named like a configuration file, and is not an existing directory."""
-    return path.endswith((".toml", *YAML_SUFFIXES)) and not os.path.isdir(path)
+    return path.endswith((".toml", *YAML_SUFFIXES)) and not seems(is_dir, path)

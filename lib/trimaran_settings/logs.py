@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
+from trimaran.file_status import is_file, seems
 from trimaran_settings.model import LOG_LEVELS
 from trimaran_support.log_output import LogOutput, stream_output
 
@@ -88,7 +89,7 @@ class _Outputs:
 def _file_output(path: str, notice: Callable[[int], str]) -> LogOutput:
     path = os.path.expanduser(path)
     file = LogFile(path, stream_output(sys.stderr, notice).write)
-    return LogOutput(file.write, notice, may_block=not os.path.isfile(path))
+    return LogOutput(file.write, notice, may_block=not seems(is_file, path))
 
 
 def make_logger(

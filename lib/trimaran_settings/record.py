@@ -16,6 +16,7 @@ from typing import Any, Final, NamedTuple
 
 from trimaran.disk.datadir import is_used
 from trimaran.disk.fsync import fsync_dir, fsync_file, replace_file
+from trimaran.file_status import exists, is_dir, is_file, seems
 from trimaran.hooks.loader import GivenName
 from trimaran.hooks.option_fields import reference_in
 from trimaran.hooks.storage import StorageError
@@ -105,7 +106,7 @@ def _is_public(table: str, options: PluginOptions, declared: DeclaredOptions) ->
         return False
     plain = {name: value for name, value in plain.items() if declared.is_secret(table, name) is None}
     if table.startswith("wrapper.") and not all(
-        isinstance(each, bool) or os.path.isfile(str(each)) for each in plain.values()
+        isinstance(each, bool) or seems(is_file, str(each)) for each in plain.values()
     ):
         return False
     flat = [part for each in plain.values() for part in (each if isinstance(each, list) else [each])]
@@ -144,7 +145,7 @@ def write_record(config: NodeConfig, protecting: list[str]) -> None:
     with suppress(OSError):  # a missing or unreadable file is replaced
         if path.read_bytes() == content:
             return
-    if path.parent.is_dir():
+    if is_dir(path.parent):
         replace_file(path, content)
 
 
@@ -205,9 +206,9 @@ def read_record(data_dir: Path) -> Record | None:
 
 
 def read_protections(data_dir: Path) -> list[str]:
-    """Raises ConfigError."""
+    """Raises ConfigError, OSError."""
     record = _read(data_dir, may_be_outdated=True)
-    return record.protections if record else [BACKUP] * (data_dir / HAD_BACKUP).exists()
+    return record.protections if record else [BACKUP] * exists(data_dir / HAD_BACKUP)
 
 
 def read_required(data_dir: Path) -> list[str]:
@@ -232,7 +233,7 @@ def _read(data_dir: Path, *, may_be_outdated: bool) -> Record | None:
         record = record._replace(limits=[name for name in protections.LIMITS if name in limits])
         names = list(map(str, found["protections"])) if "protections" in found else _implied_protections(record)
         # Release 0.6 forgot a backup by deleting its mark, and left the record as it was.
-        has_mark = "limits" in found or (data_dir / HAD_BACKUP).exists() or not is_used(data_dir)
+        has_mark = "limits" in found or exists(data_dir / HAD_BACKUP) or not is_used(data_dir)
         return record._replace(protections=[name for name in names if has_mark or name not in (BACKUP, BACKUP_KEY)])
     except (FileNotFoundError, NotADirectoryError):
         return None

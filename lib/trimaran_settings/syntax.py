@@ -18,6 +18,7 @@ from typing import Any, Final, NamedTuple
 
 from trimaran.api.quantities import parse_duration as parse_duration
 from trimaran.api.quantities import parse_integer
+from trimaran.file_status import is_file, seems
 from trimaran_support.locations import stray_characters, typed_path
 
 _UNITS_S: Final = {"s": 1.0, "m": 60.0, "h": 3600.0}
@@ -126,7 +127,7 @@ def _file(value: Any) -> str:
 
 def _path(value: Any) -> Path:
     path = typed_path(_text(value))
-    if path.is_file():
+    if seems(is_file, path):  # opening the directory reports an error
         raise ValueError(f"{str(path)!r} is a file, not a directory.")
     return path
 
@@ -147,7 +148,7 @@ def _plugin(value: Any) -> Any:
 def _plugins(value: Any) -> tuple[Any, ...]:
     """Names and paths with commas, or a list of those and of objects."""
     if isinstance(value, str):
-        is_whole = hasattr(value, "source") or (value.endswith(".py") and os.path.isfile(value))
+        is_whole = hasattr(value, "source") or (value.endswith(".py") and seems(is_file, value))
         return (value,) if is_whole else tuple(name.strip() for name in value.split(",") if name.strip())
     if isinstance(value, (bool, int, float, Mapping)):
         raise ValueError(f"{value!r} is not a list of plugin names")  # noqa: TRY004

@@ -11,6 +11,8 @@ import threading
 from pathlib import Path, PurePath
 from typing import Final
 
+from trimaran.file_status import exists, lexists, seems
+
 _RESOLVE_S: Final = 2.0
 _QUOTES: Final = "\"'`\u2018\u2019\u201c\u201d\u201e\u00ab\u00bb"
 _SCHEME: Final = re.compile(r"([a-z][a-z0-9+.-]*)://", re.IGNORECASE)
@@ -32,7 +34,7 @@ def has_variable(text: str) -> bool:
 def unexpanded_variable(path: str) -> str | None:
     """What is wrong with a path that has a variable, unless the file or directory with that name exists."""
     for found in _VARIABLE.finditer(path):
-        if not os.path.lexists(os.path.expanduser(path[: found.end()] + path[found.end() :].partition("/")[0])):
+        if not seems(lexists, os.path.expanduser(path[: found.end()] + path[found.end() :].partition("/")[0])):
             return "it has a variable that was not expanded: write its value, or create the path if that is its name"
     return None
 
@@ -83,7 +85,7 @@ def without_links(path: str) -> str:
 
     def resolve() -> None:
         whole = PurePath(path)
-        existing = next((each for each in (whole, *whole.parents) if os.path.exists(each)), whole)
+        existing = next((each for each in (whole, *whole.parents) if seems(exists, each)), whole)
         results.append(str(PurePath(os.path.realpath(existing), whole.relative_to(existing))))
 
     thread = threading.Thread(target=resolve, name="trimaran-links", daemon=True)

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import os
 import re
 from pathlib import Path
 from typing import Final
 
 from trimaran.failures import reason_of
+from trimaran.file_status import is_symlink
 from trimaran.hooks.transport import TransportError
 from trimaran_support.text import NotTextError, text_of
 
@@ -18,10 +18,13 @@ KEY_PATTERN: Final = re.compile(r"[0-9a-f]{64}")
 def read_revoked_keys(path: Path) -> frozenset[str]:
     """The keys in the file, spelled as in peer URLs; none if it is missing. Raises TransportError."""
     try:
-        text = text_of(path.read_bytes())
-    except OSError as error:
-        if isinstance(error, FileNotFoundError) and not os.path.islink(path):
+        try:
+            text = text_of(path.read_bytes())
+        except FileNotFoundError:
+            if is_symlink(path):  # its target is missing
+                raise
             return frozenset()
+    except OSError as error:
         raise TransportError(f"the revoked keys in {path} cannot be read: {reason_of(error)}") from error
     except NotTextError as error:
         raise TransportError(f"{path}: line {error.line} {error}") from error

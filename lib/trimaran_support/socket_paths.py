@@ -7,6 +7,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
 
+from trimaran.file_status import is_dir, seems
+
 #: `sun_path` has 104 bytes on macOS and 108 on Linux, including the terminating zero.
 _ADDRESS_BYTES_MAX: Final = 103
 _OWN_FILES: Final = "/proc/self/fd"
@@ -18,7 +20,7 @@ def socket_address(path: str) -> Iterator[str]:
     directory, name = os.path.split(path)
     if len(os.fsencode(path)) <= _ADDRESS_BYTES_MAX or len(os.fsencode(directory)) < 2 * len(_OWN_FILES):
         yield path
-    elif hasattr(os, "O_PATH") and os.path.isdir(_OWN_FILES):
+    elif hasattr(os, "O_PATH") and seems(is_dir, _OWN_FILES):
         descriptor = os.open(directory, os.O_PATH)
         try:
             yield f"{_OWN_FILES}/{descriptor}/{name}"

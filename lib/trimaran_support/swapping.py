@@ -17,6 +17,7 @@ from typing import Final
 
 from trimaran.disk.datadir import LOCK, LOG_LINK, UNFINISHED_PREFIX, make_dirs, open_data_dir
 from trimaran.disk.fsync import fsync_dir, replace_file
+from trimaran.file_status import exists, is_symlink
 from trimaran_support.ordered.folders import is_state_folder
 
 ASIDE: Final = "set-aside"
@@ -33,7 +34,7 @@ _OF_A_STORE: Final = re.compile(
 
 def _homes(data_dir: Path) -> list[Path]:
     link = data_dir / LOG_LINK
-    return [data_dir, link.resolve()] if link.is_symlink() else [data_dir]
+    return [data_dir, link.resolve()] if is_symlink(link) else [data_dir]
 
 
 @contextmanager
@@ -53,28 +54,28 @@ def beside(data_dir: Path, old_name: str) -> Iterator[tuple[Path, Path | None]]:
 
 def finish_swap(data_dir: Path) -> Path | None:
     """Finish a pending swap; return the old store's path, if kept. Also raises StorageError if a node has it open."""
-    if not (data_dir / _FOLDER).exists():
+    if not exists(data_dir / _FOLDER):
         return None
     with open_data_dir(data_dir, tighten=False) as held:
         ready, emptied, homes = data_dir / _FOLDER / _READY, data_dir / _FOLDER / _EMPTIED, _homes(data_dir)
-        old_name = ready.read_text() if ready.exists() else ""
-        if ready.exists() and not emptied.exists():
+        old_name = ready.read_text() if exists(ready) else ""
+        if exists(ready) and not exists(emptied):
             for home in homes:
                 new = set(os.listdir(home / _FOLDER / "new"))
                 _move(home, home / _FOLDER / "old", [name for name in os.listdir(home) if _is_of_store(name, new)])
             replace_file(data_dir / _FOLDER / "old" / "format", (data_dir / "format").read_bytes())
-            if homes[1:] and old_name and not (link := data_dir / _FOLDER / "old" / LOG_LINK).is_symlink():
+            if homes[1:] and old_name and not is_symlink(link := data_dir / _FOLDER / "old" / LOG_LINK):
                 link.symlink_to(homes[1] / ASIDE / old_name)
             replace_file(emptied, b"")
-        if ready.exists():
+        if exists(ready):
             held.take_id(data_dir / _FOLDER / "new")
-        for home in homes if ready.exists() else ():
+        for home in homes if exists(ready) else ():
             _move(
                 home / _FOLDER / "new",
                 home,
                 [name for name in os.listdir(home / _FOLDER / "new") if name not in _STAYING],
             )
-            if old_name and (home / _FOLDER / "old").exists():
+            if old_name and exists(home / _FOLDER / "old"):
                 make_dirs(home / ASIDE)
                 shutil.rmtree(home / ASIDE / old_name, ignore_errors=True)  # only a standby's name is used again
                 (home / _FOLDER / "old").rename(home / ASIDE / old_name)
@@ -99,9 +100,9 @@ def _move(source: Path, target: Path, names: list[str]) -> None:
 
 
 def _discard(data_dir: Path) -> None:
-    if (ready := data_dir / _FOLDER / _READY).exists():
+    if exists(ready := data_dir / _FOLDER / _READY):
         ready.unlink()
         fsync_dir(ready.parent)
     for home in reversed(_homes(data_dir)):
-        if (home / _FOLDER).exists():
+        if exists(home / _FOLDER):
             shutil.rmtree(home / _FOLDER)

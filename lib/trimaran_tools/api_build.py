@@ -12,6 +12,7 @@ from pathlib import Path
 from google.protobuf.descriptor_pb2 import FileDescriptorSet
 
 from trimaran import api
+from trimaran.disk.listing import matching
 from trimaran_tools.api_stub import stub_text
 
 _API = Path(api.__file__).parent
@@ -26,7 +27,7 @@ def file_set(root: Path = _ROOT) -> FileDescriptorSet:
     """
     from grpc_tools import protoc
 
-    sources = sorted(str(path.relative_to(root)) for path in (root / "trimaran/api/proto").glob("*.proto"))
+    sources = sorted(str(path.relative_to(root)) for path in matching(root / "trimaran/api/proto", "*.proto"))
     with tempfile.TemporaryDirectory() as directory:
         out = Path(directory, "set.binpb")
         flags = ["--include_imports", "--include_source_info", f"--descriptor_set_out={out}"]

@@ -22,8 +22,17 @@ from google.protobuf.message import DecodeError
 
 from trimaran.api.wire import Kv, decode_kv
 from trimaran.disk.datadir import check_finished, check_no_etcd
+from trimaran.failures import reason_of
+from trimaran.file_status import exists
 from trimaran.hooks.loader import Plugins
-from trimaran.hooks.storage import LogContents, StateStore, StorageCorruptError, StorageForeignError, index_records
+from trimaran.hooks.storage import (
+    LogContents,
+    StateStore,
+    StorageCorruptError,
+    StorageError,
+    StorageForeignError,
+    index_records,
+)
 from trimaran.mvcc import store as mvcc_store
 from trimaran.mvcc.pending import Pending
 from trimaran.mvcc.revision import Revision
@@ -249,7 +258,11 @@ async def check_data_dir(
     missing.
     """
     require_posix("a store in a directory")
-    if not (config.data_dir / "format").exists():
+    try:
+        has_format = exists(config.data_dir / "format")
+    except OSError as error:
+        raise StorageError(f"data directory {config.data_dir} cannot be read: {reason_of(error)}") from error
+    if not has_format:
         check_finished(config.data_dir)
         check_no_etcd(config.data_dir)
         raise StorageForeignError(f"{config.data_dir} is not a trimaran data directory: it has no `format` file")

@@ -26,6 +26,7 @@ from trimaran.disk.datadir import (
     restore_markers,
 )
 from trimaran.disk.fsync import fsync_dir
+from trimaran.file_status import exists, lexists
 from trimaran.hooks.storage import StorageError
 from trimaran_tools.ownership import keeping_owner
 from trimaran_tools.snapshot_file import RestoreError
@@ -47,7 +48,7 @@ class NewDirectory:
         if wal_dir and wal_dir.resolve().is_relative_to(self._place):  # the log would create it, and block the rename
             make_dirs(self._place)
         with ExitStack() as stack:
-            if self._place.exists():
+            if exists(self._place):
                 stack.enter_context(keeping_owner(self._place, wal_dir))
                 self._held = stack.enter_context(hold_unused(self._place))
                 parent, prefix = self._place, f"{UNFINISHED_PREFIX}{purpose}-"
@@ -89,8 +90,8 @@ def mark_incomplete(target: Path) -> Path | None:
     """
     inside, beside = restore_markers(target)
     try:
-        marker = inside if target.exists() else beside
-        if os.path.lexists(marker):
+        marker = inside if exists(target) else beside
+        if lexists(marker):
             return None
         make_dirs(marker.parent, mode=0o777)
         marker.touch(0o600, exist_ok=False)

@@ -9,6 +9,7 @@ from pathlib import Path
 import click
 
 from trimaran.api.errors import ApiError, PermissionDenied, UserEmpty
+from trimaran.file_status import exists
 from trimaran_cli.ctl.flags import current_endpoints
 from trimaran_cli.ctl.printer_keys import printable
 from trimaran_client.remote.endpoint import is_directory
@@ -28,10 +29,10 @@ def profile_step(error: ApiError) -> str:
     try:
         settings = tomllib.loads((folder / "member.toml").read_text(encoding="utf-8-sig"))
         url = settings["members"][settings["name"]]["client-urls"].partition(",")[0]
-        if not all((folder / name).exists() for name in ("ca.crt", "policy.toml")):
+        if not all(exists(folder / name) for name in ("ca.crt", "policy.toml")):
             return ""  # the file was written by hand
         profile = (folder.parent.parent if folder.parent.name == "hosts" else folder.parent) / "client/env"
-        is_here = profile.exists()
+        is_here = exists(profile)
     except (OSError, ValueError, KeyError, TypeError, AttributeError):
         return ""
     load = (

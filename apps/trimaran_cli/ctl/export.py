@@ -12,6 +12,7 @@ from typing import IO
 import click
 
 from trimaran.api.keyrange import prefix_range
+from trimaran.file_status import exists, is_file
 from trimaran.platforms import is_broken_pipe
 from trimaran_cli.ctl import export_format
 from trimaran_cli.ctl.exits import EXIT_ERROR, Failed, bad_args
@@ -81,7 +82,7 @@ async def _write(client: Client, prefix: bytes, revision: int, file: IO[bytes]) 
 
 def _has_keys(path: Path) -> bool:
     """Whether replacing it would lose anything."""
-    if _is_stream(path) or not (path.exists() and path.stat().st_size):
+    if _is_stream(path) or not (exists(path) and path.stat().st_size):
         return False
     with path.open("rb") as file:
         try:
@@ -91,7 +92,7 @@ def _has_keys(path: Path) -> bool:
 
 
 def _is_stream(path: Path) -> bool:
-    return path.exists() and (not path.is_file() or path.parent in (Path("/dev"), Path("/dev/fd")))
+    return exists(path) and (not is_file(path) or path.parent in (Path("/dev"), Path("/dev/fd")))
 
 
 @contextmanager

@@ -7,7 +7,6 @@ the remaining ones again after an interruption.
 from __future__ import annotations
 
 import itertools
-import os
 import shlex
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
@@ -18,6 +17,8 @@ import click
 
 from trimaran.disk.datadir import make_dirs
 from trimaran.disk.fsync import fsync_dir
+from trimaran.disk.listing import matching
+from trimaran.file_status import exists, lexists
 from trimaran.hooks.storage import StorageError
 from trimaran_cli.deployment.directory import read_text, shell_word
 from trimaran_cli.deployment.existing import Deployment, MemberFolder, read_toml
@@ -49,7 +50,7 @@ class Changes:
 
     def write(self, files: Mapping[Path, str], purpose: str) -> None:
         self._files |= files
-        if changed := {path: text for path, text in files.items() if not path.exists() or read_text(path) != text}:
+        if changed := {path: text for path, text in files.items() if not exists(path) or read_text(path) != text}:
             self.step(f"{purpose}: {', '.join(map(self.shown, changed))}", partial(write_all, changed))
 
     def text_of(self, path: Path) -> str:
@@ -76,7 +77,7 @@ class Changes:
         target, file = unused_name(self._deployment.directory / REMOVED_FOLDER / member.name), read_toml(member.file)
         file["name"] = member.name
         text = _marked(file, REMOVAL_MARK)
-        earlier = target.parent.glob(f"{member.name}.*/{CONFIG_FILE}")
+        earlier = matching(target.parent, f"{member.name}.*/{CONFIG_FILE}")
         target = next((path.parent for path in earlier if read_text(path) == text), target)
         self.write({target / CONFIG_FILE: text}, f"record that {member.name}, whose folder is lost, leaves the cluster")
         return target
@@ -140,8 +141,10 @@ def write_all(files: Mapping[Path, str]) -> None:
         make_dirs(path.parent)
         # A user who reads a CA's certificate must be able to read its first revocation list.
         is_list = path.suffix == ".crl" or path.name == revoked_keys.FILE_NAME
-        like = path.with_name("ca.crt") if is_list and not path.exists() else path
-        write_private(path.resolve(), text.encode(errors="surrogateescape"), like=like if like.exists() else None)
+        is_new = not exists(path)
+        like = path.with_name("ca.crt") if is_list and is_new else path
+        data = text.encode(errors="surrogateescape")
+        write_private(path.resolve(), data, like=like if exists(like) else None, is_new=is_new)
 
 
 def mark(member: MemberFolder, key: str) -> None:
@@ -155,7 +158,7 @@ def _marked(file: Any, key: str) -> str:
 
 
 def unused_name(stem: Path) -> Path:
-    return next(path for number in itertools.count(1) if not os.path.lexists(path := Path(f"{stem}.{number}")))
+    return next(path for number in itertools.count(1) if not lexists(path := Path(f"{stem}.{number}")))
 
 
 def move(source: Path, target: Path) -> None:

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from trimaran.disk.datadir import read_format
+from trimaran.disk.listing import matching
 from trimaran.hooks.loader import Plugins
 from trimaran.hooks.storage import LogContents, StateStore
 from trimaran.mvcc.revision import Revision
@@ -47,7 +48,7 @@ def read_closed_store(
             wrappers = open_wrappers(config, plugins)
             stores = stack.enter_context(closing(open_directory(config, plugins, wrappers)))
             state = stores.state
-            if not any(any(config.data_dir.glob(each)) for each in plugins.storage(config.storage).state_files):
+            if not any(any(matching(config.data_dir, each)) for each in plugins.storage(config.storage).state_files):
                 state = stack.enter_context(closing(CheckedState(open_scratch(folder / "state", wrappers))))
                 with closing(stores.state.snapshot()) as snapshot:
                     state.install({name: snapshot.scan(name) for name in snapshot.buckets()}, snapshot.revisions())

@@ -16,6 +16,7 @@ import click
 import trio
 
 from trimaran.failures import StartupError, failures_of
+from trimaran.file_status import exists, is_dir, seems
 from trimaran.hooks.option_fields import reference_in
 from trimaran.hooks.order import AwayError, SharedLogError
 from trimaran.node import NodeConfig
@@ -218,7 +219,9 @@ def init(
         for line in (*product.notes, *notes):
             click.echo(line)
     except (OSError, ValueError, StartupError, AwayError, RestoreError, SharedLogError) as error:
-        has_own_place = origin and origin.is_dir() and any(name.startswith("storage.") for name, _ in plugin_option)
+        has_own_place = (
+            origin and seems(is_dir, origin) and any(name.startswith("storage.") for name, _ in plugin_option)
+        )
         advice = _SOURCE_ADVICE if has_own_place and not source_plugin_option else ""
         raise click.ClickException(f"cannot create the cluster in {directory}: {error}{advice}") from error
     features = "TLS and access control, but no backup" if no_backup else "TLS, access control and continuous backup"
@@ -318,7 +321,7 @@ def run(directory: Path) -> None:
         folders = member_folders(directory)
         logs = directory / LOG_FILE if folders == [directory] else directory / "*" / LOG_FILE
         click.echo(f"Starting {counted(len(folders), 'member')}, logging to {logs}. Stop with Ctrl-C.")
-        step = f" In another terminal: {_first_use(directory)}" if (directory / PROFILE).exists() else ""
+        step = f" In another terminal: {_first_use(directory)}" if seems(exists, directory / PROFILE) else ""
         trio.run(Runner(directory, f"Ready.{step}").run)
     except OSError as error:
         raise click.ClickException(str(error)) from error

@@ -13,6 +13,8 @@ from urllib.parse import urlsplit
 import click
 from cryptography import x509
 
+from trimaran.disk.listing import matching
+from trimaran.file_status import exists, is_file
 from trimaran_cli.deployment.certificates import CERTIFICATE_DAYS, Authority, Credential, is_valid_for
 from trimaran_cli.deployment.changes import Changes, write_all
 from trimaran_cli.deployment.directory import read_text
@@ -71,7 +73,7 @@ class Credentials:
         """Each with its file and its text. Also those that were issued by hand."""
         paths = {path for path in self._configured(*self._side.presented, self._side.trusted) if self._is_here(path)}
         for pattern in (".", "*", HOSTS_FOLDER / "*", USERS_FOLDER / "*", *others):
-            paths.update(self._deployment.directory.glob(f"{pattern}/*.crt"))
+            paths.update(matching(self._deployment.directory, f"{pattern}/*.crt", skip_forbidden=True))
         for path in sorted(paths):
             for text, certificate in certificates_in(path):
                 if self.authority.has_issued(certificate):
@@ -85,7 +87,7 @@ class Credentials:
         return any(path.is_relative_to(each.folder) or not each.is_remote for each in self._deployment.members)
 
     def is_revoked(self, path: Path) -> bool:
-        return path.exists() and x509.load_pem_x509_certificate(path.read_bytes()).serial_number in self._revoked
+        return exists(path) and x509.load_pem_x509_certificate(path.read_bytes()).serial_number in self._revoked
 
     def record(self, changes: Changes, certificates: Iterable[str]) -> None:
         directory, new = self._deployment.directory, list(certificates)
@@ -129,7 +131,8 @@ class Credentials:
 
     def _in_profiles(self) -> list[Path]:
         patterns = (PROFILE.parent, USERS_FOLDER / "*") if self._side is CLIENTS else ()
-        found = (path for each in patterns for path in self._deployment.directory.glob(f"{each}/[!.]*.crt"))
+        directory = self._deployment.directory
+        found = (path for each in patterns for path in matching(directory, f"{each}/[!.]*.crt", skip_forbidden=True))
         return sorted(path for path in found if path.name != "ca.crt")
 
     def _renew_absent(self, changes: Changes) -> dict[Path, str]:
@@ -152,7 +155,7 @@ class Credentials:
         changes.notes.extend(
             f"Give {changes.shown(path)} to {path.stem}, to replace the file of that name."
             for path in sorted(
-                {*files, *filter(Path.is_file, self._deployment.directory.glob(f"{USERS_FOLDER}/[!.]*.crt"))}
+                {*files, *filter(is_file, matching(self._deployment.directory, f"{USERS_FOLDER}/[!.]*.crt"))}
             )
         )
         return files

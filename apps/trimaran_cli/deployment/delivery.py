@@ -12,7 +12,8 @@ from pathlib import Path
 from typing import Final
 
 from trimaran.disk.datadir import LOG_LINK
-from trimaran.disk.listing import is_system_file
+from trimaran.disk.listing import is_system_file, matching
+from trimaran.file_status import is_file
 from trimaran_cli.deployment.changes import scp_target, write_all
 from trimaran_cli.deployment.directory import read_text, shell_word
 from trimaran_cli.deployment.existing import MemberFolder
@@ -71,13 +72,13 @@ def parcel_of(member: MemberFolder, label: str) -> Path:
 def write_steps(member: MemberFolder, parcel: Path) -> None:
     text = read_text(member.file)
     write_all({parcel / "restored.toml": text, parcel / "marked.toml": f"{RESTORE_MARK} = true\n{text}"})
-    for path in member.folder.glob("[!.]*"):
-        if path.is_file() and not is_system_file(path.name) and not path.name.startswith((CONFIG_FILE, LOG_FILE)):
+    for path in matching(member.folder, "[!.]*"):
+        if is_file(path) and not is_system_file(path.name) and not path.name.startswith((CONFIG_FILE, LOG_FILE)):
             write_all({parcel / "files" / path.name: read_text(path)})
     sizes = " &&\n".join(
         f"  [ $(wc -c < {shell_word(path.relative_to(parcel))}) -eq {path.stat().st_size} ]"
-        for path in sorted(parcel.rglob("*"))
-        if path.is_file() and not is_system_file(path.name)
+        for path in matching(parcel, "**/*")
+        if is_file(path) and not is_system_file(path.name)
     )
     wal = f"../{shlex.quote(member.config.wal_dir.name)}" if member.config.wal_dir else ""
     script = (

@@ -11,6 +11,8 @@ from contextlib import chdir, suppress
 from datetime import UTC, datetime, timedelta
 from typing import Final, NamedTuple
 
+from trimaran.disk.listing import matching
+from trimaran.file_status import exists
 from trimaran.hooks.transport import canonical
 from trimaran_cli.deployment.changes import copy_command, scp_target
 from trimaran_cli.deployment.directory import shell_word
@@ -148,7 +150,7 @@ def problems_within(deployment: Deployment) -> Iterator[Difference]:
     """The problems that show without the cluster. Raises OSError or ValueError."""
     for member in deployment.members:
         damaged = {name: UNREADABLE for name, facts in _summary(member).items() if UNREADABLE in facts}
-        if (policy := member.path("policy_file")) and policy.exists():
+        if (policy := member.path("policy_file")) and exists(policy):
             try:
                 parse(policy.read_bytes())
             except ValueError as error:
@@ -187,7 +189,8 @@ def _expiring_users(deployment: Deployment) -> Iterator[Difference]:
     issuers = {each.subject for _, each in certificates_in(directory / PROFILE.parent / "ca.crt")}
     revoked = _revoked_clients(deployment)
     known = list(recorded(directory).values())
-    known += [each for path in directory.glob(f"{USERS_FOLDER}/*/*.crt") for _, each in certificates_in(path)]
+    in_profiles = matching(directory, f"{USERS_FOLDER}/*/*.crt", skip_forbidden=True)  # a user may own the folder
+    known += [each for path in in_profiles for _, each in certificates_in(path)]
     valid = (each for each in known if each.issuer in issuers and each.serial_number not in revoked)
     for name, newest in newest_by_holder(valid).items():
         if (ends_at := newest.not_valid_after_utc) < datetime.now(UTC) + _EXPIRY:

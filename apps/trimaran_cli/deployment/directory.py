@@ -17,7 +17,8 @@ import click
 
 from trimaran.disk.datadir import make_dirs
 from trimaran.disk.fsync import fsync_dir
-from trimaran.disk.listing import names_in
+from trimaran.disk.listing import matching, names_in
+from trimaran.file_status import exists, is_dir
 from trimaran_cli.deployment.plan import CA_FOLDER, CONFIG_FILE, HOSTS_FOLDER
 from trimaran_support.key_files import write_private
 from trimaran_support.text import text_of
@@ -37,7 +38,7 @@ def read_text(path: Path) -> str:
 
 def require_empty(directory: Path) -> None:
     require_complete(directory)
-    if directory.exists() and names_in(directory):
+    if exists(directory) and names_in(directory):
         step = "choose a new or empty directory"
         if members_in(directory):
             step = f"start its cluster with: trimaran cluster run {shell_word(directory)}"
@@ -68,7 +69,7 @@ def writing_files(directory: Path, files: Mapping[Path, str]) -> Iterator[None]:
 @contextmanager
 def creating_backup_folder(folder: Path, directory: Path) -> Iterator[None]:
     """Create the folder, without which an empty member does not start. If the block fails, it is removed again."""
-    missing = [each for each in (folder, *folder.parents) if not each.exists()]
+    missing = [each for each in (folder, *folder.parents) if not exists(each)]
     if len(missing) > 1 and not folder.is_relative_to(directory.absolute()):
         raise click.ClickException(
             f"{folder.parent} does not exist, so nothing was written; mount the backup's disk, or run: "
@@ -90,15 +91,15 @@ def member_folders(directory: Path) -> list[Path]:
     if folders := members_in(directory):
         return folders
     step = f"create a cluster with: trimaran cluster init {shell_word(directory)}"
-    if (directory / HOSTS_FOLDER).is_dir():
+    if is_dir(directory / HOSTS_FOLDER):
         step = f"copy each folder in {directory / HOSTS_FOLDER} to its machine, and run it there"
     raise click.ClickException(f"{directory} has no member to run on this machine; {step}")
 
 
 def members_in(directory: Path) -> list[Path]:
-    if (directory / CONFIG_FILE).exists():
+    if exists(directory / CONFIG_FILE):
         return [directory]
-    return sorted(path.parent for path in directory.glob(f"*/{CONFIG_FILE}"))
+    return sorted(path.parent for path in matching(directory, f"*/{CONFIG_FILE}", skip_forbidden=True))
 
 
 def require_no_copy(folder: Path, directory: Path) -> None:
@@ -119,7 +120,7 @@ def _name_in(folder: Path) -> object:
 
 
 def require_complete(directory: Path) -> None:
-    if (directory / INCOMPLETE).exists():
+    if exists(directory / INCOMPLETE):
         raise click.ClickException(
             f"`trimaran cluster init` has not finished in {directory}; if it was interrupted, empty the directory and repeat it"
         )

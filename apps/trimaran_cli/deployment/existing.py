@@ -17,7 +17,9 @@ from cryptography import x509
 
 from trimaran.api.errors import ApiError
 from trimaran.disk.datadir import LOCK
+from trimaran.disk.listing import matching
 from trimaran.failures import StartupError
+from trimaran.file_status import exists, is_dir
 from trimaran.hooks.loader import Plugins
 from trimaran.hooks.order import AwayError
 from trimaran.hooks.transport import TransportPlugin, canonical, scheme_of
@@ -116,18 +118,23 @@ class Deployment:
     @cached_property
     def lost(self) -> dict[str, MemberFolder]:
         """Members that are listed, but have no folder here. They may still run elsewhere."""
-        return {
+        lost = {
             name: MemberFolder(each.folder.parent / name, is_remote=each.is_remote, listed_in=each.file)
             for each in self.members
             for name in read_toml(each.file).get("members", ())
             if REMOVAL_MARK not in each.marks and not self.member(name)
         }
+        for each in lost.values():
+            exists(each.folder / CONFIG_FILE)  # raises if the folder is not lost, but forbidden to this user
+        return lost
 
     @cached_property
     def removed(self) -> list[MemberFolder]:
         """The folders of removed members, newest first. Skips those whose file is no longer valid."""
         found = []
-        for path in sorted(self.directory.glob(f"{REMOVED_FOLDER}/*/{CONFIG_FILE}"), reverse=True):
+        for path in sorted(
+            matching(self.directory, f"{REMOVED_FOLDER}/*/{CONFIG_FILE}", skip_forbidden=True), reverse=True
+        ):
             with suppress(ValueError, StartupError):
                 found.append(MemberFolder(path.parent))
         return found
@@ -193,7 +200,7 @@ def maintaining(directory: Path, *, is_restore: bool = False) -> Iterator[Deploy
     """Lock and load a cluster's directory for one command, and turn its failures into messages."""
     try:
         require_complete(directory)
-        if not (profile := directory / PROFILE.parent).is_dir():
+        if not is_dir(profile := directory / PROFILE.parent):
             raise click.ClickException(
                 f"{directory} has no folder {profile.name}: pass the directory of `cluster init`"
             )

@@ -14,6 +14,8 @@ from pathlib import Path
 from cryptography import x509
 from cryptography.x509.oid import NameOID
 
+from trimaran.disk.listing import matching
+from trimaran.file_status import exists, is_file
 from trimaran_cli.deployment.certificates import CLIENT
 from trimaran_cli.deployment.directory import read_text
 from trimaran_cli.deployment.plan import ISSUED_FILE, ISSUED_FOLDER
@@ -21,7 +23,7 @@ from trimaran_support.text import NotTextError, text_of
 
 
 def pem_blocks(path: Path, label: str) -> list[str]:
-    return re.findall(f"-----BEGIN {label}-----[^-]+-----END {label}-----", read_text(path)) if path.is_file() else []
+    return re.findall(f"-----BEGIN {label}-----[^-]+-----END {label}-----", read_text(path)) if is_file(path) else []
 
 
 def certificates_in(path: Path) -> Iterator[tuple[str, x509.Certificate]]:
@@ -34,7 +36,7 @@ def certificates_in(path: Path) -> Iterator[tuple[str, x509.Certificate]]:
 def lists_in(path: Path) -> list[tuple[str, x509.CertificateRevocationList]]:
     """Raises ValueError for a damaged file, whose revocations must not be dropped."""
     blocks = pem_blocks(path, "X509 CRL")
-    if path.exists() and not blocks:
+    if exists(path) and not blocks:
         raise ValueError(f"{path} has no revocation list: copy another member's file there")
     return [(text, x509.load_pem_x509_crl(text.encode())) for text in blocks]
 
@@ -43,12 +45,12 @@ def recorded(directory: Path) -> dict[str, x509.Certificate]:
     """By their text. Raises ValueError for a damaged record."""
     found = list(certificates_in(path := directory / ISSUED_FILE))
     try:
-        text = text_of(path.read_bytes()) if path.exists() else ""
+        text = text_of(path.read_bytes()) if exists(path) else ""
     except NotTextError as error:  # it would look empty, and its certificates could not be revoked
         raise ValueError(f"{path}:{error.line} {error}") from error
     if 4 * len(found) != text.count("-----"):
         raise ValueError(f"{path} has a damaged certificate: restore the file, or delete that entry")
-    earlier = sorted((directory / ISSUED_FOLDER).glob("*.crt"))
+    earlier = matching(directory / ISSUED_FOLDER, "*.crt")
     return dict(found + [each for file in earlier for each in certificates_in(file)])
 
 

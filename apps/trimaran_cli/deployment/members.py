@@ -16,7 +16,8 @@ from typing import Any, Final
 import click
 
 from trimaran.api.gotext import escaped
-from trimaran.disk.listing import names_in
+from trimaran.disk.listing import matching, names_in
+from trimaran.file_status import exists, is_file
 from trimaran_cli.deployment.changes import (
     Changes,
     copy_command,
@@ -124,7 +125,7 @@ def replace_member(directory: Path, old: str, new: str, host: str | None, port: 
         leaving = _leaving(deployment, old)
         joining = replace(_placed(deployment, new, host, port), is_tiebreaker=leaving.config.tiebreaker)
         record = joining.folder / _REPLACES
-        if deployment.member(new) and not (record.exists() and read_text(record) == old):
+        if deployment.member(new) and not (exists(record) and read_text(record) == old):
             raise click.ClickException(f"{new} is already a member: choose a new name, or use remove-member")
         if not deployment.member(new):
             _require_unused(cluster, joining)  # before OLD is removed
@@ -164,8 +165,8 @@ def _placed(deployment: Deployment, name: str, host: str | None, port: int | Non
 
 def _has_other_contents(folder: Path) -> bool:
     """Other than what an interrupted addition leaves, which begins with the CA's files."""
-    names = names_in(folder) if folder.exists() else []
-    return bool(names) and (not any(name.startswith("ca.cr") for name in names) or (folder / "data/format").exists())
+    names = names_in(folder) if exists(folder) else []
+    return bool(names) and (not any(name.startswith("ca.cr") for name in names) or exists(folder / "data/format"))
 
 
 def _add(deployment: Deployment, cluster: LiveCluster, member: Member, *, dry_run: bool, replaces: str = "") -> bool:
@@ -252,11 +253,11 @@ def _plan_folder(changes: Changes, deployment: Deployment, member: Member, repla
     named = [
         path
         for path in [model.folder / "ca.crt", *sorted(model.folder.iterdir())]
-        if path.is_file() and (path.name in text or path.name == revoked_keys.FILE_NAME)
+        if is_file(path) and (path.name in text or path.name == revoked_keys.FILE_NAME)
     ]
     shared = [path for path in named if path not in (model.file, model.path("audit_log")) and path.suffix != ".log"]
     files = {member.folder / path.name: read_text(path) for path in shared} | keys | {member.folder / CONFIG_FILE: text}
-    if member.folder.exists():
+    if exists(member.folder):
         changes.retire(member.folder)
     changes.step(f"create {changes.shown(member.folder)}, for {table['client-urls']}", partial(write_all, files))
     return table
@@ -339,7 +340,7 @@ def _remove(deployment: Deployment, cluster: LiveCluster, member: MemberFolder, 
 
 def _has_key_in_folder(member: MemberFolder) -> bool:
     """The transport reads its revocations from the folder of its key."""
-    return (member.folder / "nacl.key").exists()
+    return exists(member.folder / "nacl.key")
 
 
 def _revoke_keys(changes: Changes, name: str, urls: Sequence[str], members: Sequence[MemberFolder]) -> None:
@@ -362,8 +363,9 @@ def plan_profiles(
         for_root.append(joining["client-urls"])
         if not joining.get("tiebreaker"):
             for_users.append(joining["client-urls"])
-    lists = dict.fromkeys(deployment.directory.glob(str(PROFILE)), for_root)
-    lists |= dict.fromkeys(sorted(deployment.directory.glob(f"{USERS_FOLDER}/*/{PROFILE.name}")), for_users)
+    lists = dict.fromkeys(matching(deployment.directory, str(PROFILE)), for_root)
+    of_users = matching(deployment.directory, f"{USERS_FOLDER}/*/{PROFILE.name}", skip_forbidden=True)
+    lists |= dict.fromkeys(of_users, for_users)
     texts = {
         path: re.sub("(?m)^export ETCDCTL_ENDPOINTS=.*", endpoints_line(endpoints), read_text(path))
         for path, endpoints in lists.items()

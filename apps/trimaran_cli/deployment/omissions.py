@@ -16,6 +16,7 @@ import tomlkit
 
 from trimaran.api.gotext import escaped
 from trimaran.failures import StartupError
+from trimaran.file_status import is_dir
 from trimaran.node import NodeConfig
 from trimaran.runtime.storage.repair_files import is_clustered
 from trimaran_backup import tenure
@@ -73,7 +74,7 @@ def require_carried_over(
     _require_current(source, terms)
     if not plaintext and source.is_encrypted():
         require_encrypted(config, loader_for(config), source.path, "add `encrypted` to --wrappers, or pass --plaintext")
-    earlier = read_protections(source.path) if source.path.is_dir() else []
+    earlier = read_protections(source.path) if is_dir(source.path) else []
     omissions = list(_backup(earlier, terms, config, backup_url))
     if source.record:
         omissions += _plugins(source.record, earlier, config)
@@ -103,7 +104,7 @@ def _require_current(source: Source, terms: Mapping[str, str]) -> None:
     A member of a cluster gets its data from the others, so its own claim says nothing.
     """
     path = source.path
-    if not path.is_dir() or is_clustered(path):
+    if not is_dir(path) or is_clustered(path):
         return
     recorded = tenure.read_tenure(path)
     url = recorded.url if recorded else ""
@@ -241,7 +242,7 @@ def _toml(value: Any) -> str:
 def _terms(path: Path) -> Mapping[str, str]:
     """Read the settings of the store's last host. Only a store that was shared has them."""
     with suppress(OSError, StartupError):
-        if path.is_dir() and (terms := RunDirectory(path).read_terms()):
+        if is_dir(path) and (terms := RunDirectory(path).read_terms()):
             return terms.settings
     return {}
 

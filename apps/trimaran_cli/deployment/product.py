@@ -14,6 +14,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
+from trimaran.file_status import exists, is_dir, unless_too_long
 from trimaran.node import ConfigError, NodeConfig
 from trimaran_cli.deployment.directory import read_text
 from trimaran_cli.deployment.existing import read_toml
@@ -134,8 +135,8 @@ def _roles(config: NodeConfig) -> dict[str, Any]:
 def _carried_setting(key: str, value: Any, inputs: _Inputs) -> Any:
     if key in OUTPUTS:
         return _own_output(key, value)
-    is_file = SETTINGS[key.replace("-", "_")].syntax is FILE and isinstance(value, str)
-    return inputs.path(value) if is_file else inputs.text(value)
+    names_file = SETTINGS[key.replace("-", "_")].syntax is FILE and isinstance(value, str)
+    return inputs.path(value) if names_file else inputs.text(value)
 
 
 def _carried_option(declared: DeclaredOptions, inputs: _Inputs, table: str, name: str, value: Any) -> Any:
@@ -174,12 +175,12 @@ class _Inputs:
         if not (text := self.anchored(text)).startswith(CONFIG_DIR):
             return text
         source = Path(text.replace(CONFIG_DIR, str(self.folder), 1))
-        if source.is_dir():
+        if is_dir(source):
             raise ConfigError(
                 f"{source} is a folder, and only files are copied to the members: move it away if a plugin has written it, "
                 "or else give an absolute path that exists on every machine"
             )
-        if source.exists() and self.files.setdefault(source.name, read_text(source)) != read_text(source):
+        if exists(source) and self.files.setdefault(source.name, read_text(source)) != read_text(source):
             raise ConfigError(f"two different files have the name {source.name}: rename one")
         return f"{CONFIG_DIR}/{source.name}"
 
@@ -191,6 +192,6 @@ class _Inputs:
             return list(map(self.text, value))
         if not isinstance(value, str):
             return value
-        if value.startswith(CONFIG_DIR) and os.path.exists(value.replace(CONFIG_DIR, str(self.folder), 1)):
+        if value.startswith(CONFIG_DIR) and unless_too_long(exists, value.replace(CONFIG_DIR, str(self.folder), 1)):
             return self.path(value)  # it may have spaces
         return _INNER_PATH.sub(lambda found: self.path(found[0]), value)

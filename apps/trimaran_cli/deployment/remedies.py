@@ -15,7 +15,9 @@ from typing import Final
 
 import click
 
+from trimaran.disk.listing import matching
 from trimaran.failures import StartupError
+from trimaran.file_status import exists, seems
 from trimaran_cli.deployment.changes import scp_target, unused_name
 from trimaran_cli.deployment.directory import shell_word
 from trimaran_cli.deployment.existing import MemberFolder, read_toml
@@ -66,11 +68,11 @@ def after_salvage(file: Path, salvaged: Path) -> Iterator[str]:
 def _directory_of(member: MemberFolder) -> tuple[str, str]:
     """The cluster's directory as a word of a command, and where to run that command."""
     parent = member.folder.parent
-    return (shell_word(parent), "") if (parent / PROFILE).exists() else (".", _ELSEWHERE)
+    return (shell_word(parent), "") if seems(exists, parent / PROFILE) else (".", _ELSEWHERE)
 
 
 def _next_name(member: MemberFolder, listed: list[str]) -> str:
     """A name for the replacement. It differs for each member, because several may have failed."""
-    names = [*listed, *(each.stem for each in (member.folder.parent / REMOVED_FOLDER).glob("*"))]
+    names = [*listed, *(each.stem for each in matching(member.folder.parent / REMOVED_FOLDER, "*"))]
     last = max((int(name[1:]) for name in names if re.fullmatch(r"m\d+", name)), default=0)
     return f"m{last + len(listed) - listed.index(member.name)}"

@@ -22,6 +22,8 @@ import click
 
 from trimaran.disk.datadir import LOG_LINK, is_used, read_format
 from trimaran.disk.fsync import fsync_dir
+from trimaran.disk.listing import matching
+from trimaran.file_status import exists, is_dir, is_file, is_mount, is_symlink
 from trimaran.hooks.option_fields import reference_in
 from trimaran.hooks.order import SharedLogError
 from trimaran.node import NodeConfig
@@ -116,7 +118,7 @@ def restore(
             if deployment.lost:
                 _plan_without_lost(changes, deployment, members)
             target = Target(to_rev, None if to is None else int(to))
-            if source and (Path(source).is_file() or is_used(Path(source))):
+            if source and (is_file(Path(source)) or is_used(Path(source))):
                 state = _single_state(Path(source), target, members, encryption_key_file)
                 if not plaintext and state.is_encrypted():
                     _require_encrypted(members, source)
@@ -206,7 +208,7 @@ def _single_state(path: Path, target: Target, members: Sequence[MemberFolder], k
         raise click.UsageError(f"--to and --to-rev need a continuous backup, but {path} has a single state")
     if any(path.resolve().is_relative_to(each.folder / _STAGING) for each in members):
         raise RestoreError(f"first move {path} out of {_STAGING}, which this command deletes")
-    if path.is_dir() and "encrypted" in read_format(path).get("wrappers", "").split(","):
+    if is_dir(path) and "encrypted" in read_format(path).get("wrappers", "").split(","):
         key_file = key_file or _key_file(members[0].config, "wrapper.encrypted")
     return Source(path, members[0].folder / key_file if key_file else None, members[0].loaded_config, {})
 
@@ -228,7 +230,7 @@ class _Restore:
     def plan_directories(self, changes: Changes) -> None:
         for each in self.members:
             for path in filter(None, (each.data_dir, each.path("wal_dir"))):
-                if path.resolve().parent != each.folder or path.is_mount():
+                if path.resolve().parent != each.folder or is_mount(path):
                     raise click.ClickException(
                         f"{path} is a mount point, or is not directly in the folder of {each.name}: "
                         "restore each member with `trimaran snapshot restore`"
@@ -239,11 +241,11 @@ class _Restore:
             data = parcel_of(each, self.token[:8]) / "data" if each.is_remote else each.data_dir
             staged, old = each.folder / _STAGING / "data", unused_name(Path(f"{data}.old"))
             wal = None if each.is_remote else each.path("wal_dir")
-            if wal and (wal.exists() or (data / LOG_LINK).is_symlink()):
+            if wal and (exists(wal) or is_symlink(data / LOG_LINK)):
                 changes.step(
                     f"keep {changes.shown(wal)} with the old data", partial(_move_log, data, wal, data / "wal")
                 )
-            if data.exists() or (wal and wal.exists()):
+            if exists(data) or (wal and exists(wal)):
                 changes.step(f"move {changes.shown(data)} to {changes.shown(old)}", partial(move, data, old))
             changes.step(f"put the restored data in {changes.shown(data)}", partial(move, staged, data))
             if wal:
@@ -275,7 +277,7 @@ class _Restore:
         with suppress(FileNotFoundError):
             shutil.rmtree(staging)
         staging.mkdir(mode=0o700)
-        owner = (member.data_dir if member.data_dir.exists() else member.folder).stat()
+        owner = (member.data_dir if exists(member.data_dir) else member.folder).stat()
         if os.geteuid() == 0:
             os.lchown(staging, owner.st_uid, owner.st_gid)
         with keeping_owner(staging):
@@ -295,7 +297,7 @@ class _Restore:
             (config.data_dir / LOG_LINK).unlink()
             move(staging / "wal", config.data_dir / "wal")
         if member.transport and member.transport.keys:  # its key may be among the data, which may have been moved
-            for key in sorted(member.folder.glob(f"{member.data_dir.name}*/{member.transport.keys.file_name}"))[:1]:
+            for key in matching(member.folder, f"{member.data_dir.name}*/{member.transport.keys.file_name}")[:1]:
                 write_all({staging / "data" / key.name: read_text(key)})
 
     def _fill_log(self, options: dict[str, Any]) -> None:
@@ -336,9 +338,9 @@ class _Restore:
 
 def _move_log(data: Path, source: Path, target: Path) -> None:
     """Moves a wal-dir, and points the link in `data` to it. Even if it is lost: old data must not use the new log."""
-    if source.exists():
+    if exists(source):
         move(source, target)
-    if (link := data / LOG_LINK).is_symlink() or source.parent == data:  # old data may have had no wal-dir
+    if is_symlink(link := data / LOG_LINK) or source.parent == data:  # old data may have had no wal-dir
         link.unlink(missing_ok=True)
         link.symlink_to(os.path.relpath(target, data))
         fsync_dir(data)

@@ -21,6 +21,7 @@ import click
 import trio
 
 from trimaran.disk.datadir import is_used
+from trimaran.file_status import exists
 from trimaran.flock import try_lock
 from trimaran_cli.deployment.directory import members_in, require_no_copy, shell_word
 from trimaran_cli.deployment.plan import CONFIG_FILE, LOG_FILE
@@ -47,7 +48,7 @@ class Runner:
         self._members: dict[Path, trio.CancelScope] = {}
         self._failures: dict[Path, str] = {}
         self._serving: set[Path] = set()
-        self._is_first_start = not any((each / LOG_FILE).exists() or is_used(each / "data") for each in self._starting)
+        self._is_first_start = not any(exists(each / LOG_FILE) or is_used(each / "data") for each in self._starting)
 
     async def run(self) -> None:
         """Run until signalled or all members exit. Raises ClickException or OSError, maybe in a group, if one fails."""
@@ -157,7 +158,9 @@ def _is_removed(folder: Path) -> bool:
     try:
         return (folder / CONFIG_FILE).read_bytes().startswith(REMOVAL_MARK.encode())
     except OSError:  # an editor may remove the file for a moment
-        return not folder.exists()
+        with suppress(OSError):  # a member is not stopped for a read error
+            return not exists(folder)
+        return False
 
 
 @contextmanager

@@ -18,6 +18,7 @@ import click
 import trio
 
 from trimaran.disk.datadir import LOCK, is_used, read_format
+from trimaran.file_status import is_dir
 from trimaran.hooks.loader import PluginError
 from trimaran.node import NodeConfig, encrypting_wrappers
 from trimaran_cli.deployment.changes import write_all
@@ -49,11 +50,11 @@ class Source:
 
     def __init__(self, path: Path, key_file: Path | None, target: NodeConfig, options: PluginOptions) -> None:
         self.path, self._plugins = path.resolve(), loader_for(target)
-        if path.is_dir() and not is_used(path):
+        if is_dir(path) and not is_used(path):
             raise RestoreError(f"{path} has no store: pass a data directory or a snapshot file")
-        if path.is_dir():
+        if is_dir(path):
             _require_closed(path)
-        record, stored = (read_record(path), read_format(path)) if path.is_dir() else (None, {})
+        record, stored = (read_record(path), read_format(path)) if is_dir(path) else (None, {})
         self.record = record
         #: The backend of the state; empty for a snapshot.
         self.storage = stored.get("state", "")
@@ -92,7 +93,7 @@ class Source:
 
     @contextmanager
     def _state(self) -> Iterator[StateSource]:
-        if not self.path.is_dir():
+        if not is_dir(self.path):
             check_kind(self.path, self.keys)
             yield snapshot_source(self.path, self.keys)
         else:
@@ -150,7 +151,7 @@ def log_flags(config: NodeConfig, order_options: Mapping[str, Any]) -> dict[str,
 
 
 def _remove(path: Path) -> None:
-    if path.is_dir():
+    if is_dir(path):
         shutil.rmtree(path)
     else:
         path.unlink()

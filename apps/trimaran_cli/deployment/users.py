@@ -12,6 +12,8 @@ import click
 import tomlkit
 
 from trimaran.api.policy import TASK_PREFIX
+from trimaran.disk.listing import matching
+from trimaran.file_status import exists
 from trimaran_cli.deployment.certificates import CLIENT
 from trimaran_cli.deployment.changes import Changes, directory_argument, dry_run_flag
 from trimaran_cli.deployment.comparison import compared
@@ -96,13 +98,13 @@ def _plan_profile(changes: Changes, deployment: Deployment, name: str) -> None:
             f"{name}'s certificate is revoked: first repeat `trimaran cluster remove-user`, or `renew --rekey`"
         )
     if name not in holders:
-        require_distinct(name, {"root", "ca", *holders, *(path.name for path in folder.parent.glob("*"))})
-    elif not certificate.exists():
+        require_distinct(name, {"root", "ca", *holders, *(path.name for path in matching(folder.parent, "*"))})
+    elif not exists(certificate):
         command = f"trimaran cluster renew {shell_word(deployment.directory)} --rekey {name}"
         changes.notes.append(f"{name}'s earlier key stays valid. To revoke it: {command}")
     credentials.resend_revocations(changes, name)
     files = _profile_files(deployment, credentials, name)
-    if not certificate.exists():
+    if not exists(certificate):
         files |= _issue(changes, credentials, folder, name)
         _retire_key(changes, folder, name)
     changes.write(files, f"write {name}'s profile")
@@ -112,7 +114,7 @@ def _plan_new_key(changes: Changes, deployment: Deployment, name: str) -> None:
     credentials, folder = Credentials(deployment, CLIENTS), _folder_of(deployment, name)
     if name not in credentials.holders() | {"root"}:
         raise click.ClickException(f"{name} has no certificate to replace: use `trimaran cluster add-user`")
-    files = {path: text for path, text in _profile_files(deployment, credentials, name).items() if not path.exists()}
+    files = {path: text for path, text in _profile_files(deployment, credentials, name).items() if not exists(path)}
     files |= _issue(changes, credentials, folder, name)
     _plan_revocation(changes, deployment, credentials, name)
     _retire_key(changes, folder, name)
@@ -135,7 +137,7 @@ def _issue(changes: Changes, credentials: Credentials, folder: Path, name: str) 
 
 
 def _retire_key(changes: Changes, folder: Path, name: str) -> None:
-    if (key := folder / f"{name}.key").exists():
+    if exists(key := folder / f"{name}.key"):
         changes.retire(key)
 
 
@@ -202,7 +204,7 @@ def remove_user(directory: Path, name: str, dry_run: bool) -> None:
             )
         _plan_revocation(changes, deployment, credentials, name)
         changes.edit(policies, partial(_leave_roles, name), f"take {name} out of all roles")
-        if (folder := _folder_of(deployment, name)).exists():
+        if exists(folder := _folder_of(deployment, name)):
             changes.retire(folder)
         changes.apply(dry_run=dry_run)
 

@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from trimaran.disk.datadir import LOCK, LOG_LINK, check_no_etcd, in_use, is_used
+from trimaran.file_status import exists, is_dir, is_file, is_symlink
 from trimaran.flock import try_lock
 from trimaran_cli.salvage.report import Report, SalvageError
 
@@ -41,7 +42,7 @@ def check_source(source: Path, *targets: Path | None) -> None:
 @contextmanager
 def locked(source: Path) -> Iterator[None]:
     """Keep members out. Unlike a member, this neither creates the lock file nor writes to it. Raises SalvageError."""
-    if not (source / LOCK).exists():
+    if not exists(source / LOCK):
         yield
         return
     with (source / LOCK).open("rb") as file:
@@ -55,14 +56,14 @@ def copy_directory(source: Path, copy: Path, report: Report | None) -> None:
     copy.mkdir(mode=0o700)
     for name in in_use(os.listdir(source)):
         path = source / name
-        if path.is_file():
+        if is_file(path):
             _copy_file(path, copy / name, report)
-        elif name == LOG_LINK and not path.exists():
+        elif name == LOG_LINK and not exists(path):
             raise SalvageError(
                 f"the log is in {os.readlink(path)}, which is missing: mount its disk. If it is lost, create an empty "
                 "directory there"
             )
-        elif path.is_dir() and name != _REPLACED and (name == LOG_LINK or not path.is_symlink()):
+        elif is_dir(path) and name != _REPLACED and (name == LOG_LINK or not is_symlink(path)):
             copy_directory(path, copy / name, report)
 
 

@@ -15,6 +15,7 @@ from pathlib import Path
 from struct import Struct
 from typing import Final
 
+from trimaran.file_status import exists
 from trimaran.hooks.storage import StorageCorruptError
 
 #: Its number, its flags, and the end of its node offsets.
@@ -109,7 +110,7 @@ def open_rows(folder: Path, kind: str) -> Iterator[LmdbRows]:
     """The newest file of the store `kind`: "log" or "state". Raises StorageCorruptError, OSError."""
     matches = (re.fullmatch(rf"{kind}-(\d+)\.mdb", path.name) for path in folder.iterdir())
     path = folder / f"{kind}-{max((int(match[1]) for match in matches if match), default=1)}.mdb"
-    if not path.exists() or not path.stat().st_size:
+    if not exists(path) or not path.stat().st_size:
         raise StorageCorruptError(f"{path} is missing or empty")
     with path.open("rb") as file, mmap(file.fileno(), 0, access=ACCESS_READ) as data:
         yield LmdbRows(path, data)

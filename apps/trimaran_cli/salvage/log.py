@@ -15,6 +15,7 @@ from pathlib import Path
 from struct import Struct
 from typing import Any, Final
 
+from trimaran.disk.listing import matching
 from trimaran.hooks.storage import LogContents, StorageOptions, StoragePlugin
 from trimaran.hooks.wrapper import ForwardingLog
 from trimaran.order import Entry, EntryKind, HardState
@@ -126,7 +127,7 @@ def _read_by_plugin(plugin: StoragePlugin, options: StorageOptions, log: FoundLo
 
 def _read_segments(folder: Path, log: FoundLog, report: Report) -> None:
     sequence: int | None = None
-    for path in sorted(path for path in folder.glob("*.seg") if re.fullmatch(r"\d{16}", path.stem)):
+    for path in sorted(path for path in matching(folder, "*.seg") if re.fullmatch(r"\d{16}", path.stem)):
         data = path.read_bytes()
         try:
             header = segment.decode_header(data)

@@ -16,6 +16,7 @@ from typing import Any, Final, NamedTuple, cast
 import trio
 
 from trimaran.disk.datadir import LOG_LINK, open_data_dir
+from trimaran.file_status import exists
 from trimaran.hooks.auth import AuthOptions
 from trimaran.hooks.loader import Plugins, make_options
 from trimaran.hooks.log import QuietLog
@@ -125,7 +126,7 @@ def _rescue(
         state = open_damaged(state_plugin, options, wrappers, report)
         stack.callback(state.store.close)
         rescue = Rescue(state, scratch, report)
-        log_dir = copy / LOG_LINK if (copy / LOG_LINK).exists() else copy
+        log_dir = copy / LOG_LINK if exists(copy / LOG_LINK) else copy
         options = replace(options, data_dir=log_dir, options=storage_options(config, log_plugin))
         rescue.finish(read_log(log_plugin, options, wrappers, report), choice)
 

@@ -15,6 +15,7 @@ from itertools import count
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from trimaran.file_status import exists
 from trimaran.hooks.storage import (
     StateStore,
     StorageCorruptError,
@@ -156,12 +157,12 @@ def _wrapped(store: StateStore, wrappers: Wrappers, report: Report) -> StateStor
 def _open_sqlite(copy: Path, report: Report) -> StateStore:
     """Open a state, replacing its header and schema if needed: one bad byte there makes SQLite refuse the file."""
     path, wal = copy / _FILE, copy / f"{_FILE}-wal"
-    if not path.exists():
+    if not exists(path):
         raise StorageCorruptError(f"{path} is missing")
     if errors := _first_errors(path):
         report.add_error(errors[0])
         _replace_first_page(path)
-        if wal.exists() and len(_first_errors(path)) > 1:
+        if exists(wal) and len(_first_errors(path)) > 1:
             wal.unlink()  # this leaves an earlier state, which the log continues
     return SqliteState(path)
 

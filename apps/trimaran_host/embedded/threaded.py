@@ -9,6 +9,7 @@ from typing import Final
 import trio
 
 from trimaran.disk.datadir import is_open_here
+from trimaran.file_status import seems
 from trimaran.hooks.storage import StorageLockedError
 from trimaran_client.embedded.backend import EmbeddedBackend
 from trimaran_client.opening import Opening
@@ -31,7 +32,7 @@ async def open_for_threads(
                 node = await stack.enter_async_context(open_node(**settings))
                 break
             except StorageLockedError:
-                if trio.current_time() > last_attempt_at or is_open_here(make_config(settings).data_dir):
+                if trio.current_time() > last_attempt_at or seems(is_open_here, make_config(settings).data_dir):
                     raise
             await trio.sleep(_RETRY_S)
         assert isinstance(node.backend, EmbeddedBackend)

@@ -20,6 +20,7 @@ import anyio
 from trimaran.backoff import Backoff
 from trimaran.disk.datadir import is_open_here
 from trimaran.failures import StartupError
+from trimaran.file_status import exists, seems
 from trimaran.hooks.storage import StorageError
 from trimaran_client.file_locks import is_locked
 from trimaran_client.holders import Holders
@@ -110,7 +111,7 @@ class Attachment(Participant):
                     earlier, obstacle = obstacle, None
                     if (obstacle := await self._find_host()) is None:
                         return
-                    if obstacle is self.me.error or is_open_here(self.run.data_dir):
+                    if obstacle is self.me.error or seems(is_open_here, self.run.data_dir):
                         raise obstacle
                     if earlier is None:
                         LOG.warning("waiting for the store: %s", obstacle)
@@ -251,7 +252,7 @@ class Attachment(Participant):
     def _check_store(self, me: OwnState) -> StartupError | None:
         """Return an error if the store was deleted, moved or replaced; else prepare the run directory for joining."""
         path, has_data = self.run.data_dir, self.facts.has_data
-        is_same = self._directory is None or (path.exists() and os.path.samestat(path.stat(), self._directory))
+        is_same = self._directory is None or (exists(path) and os.path.samestat(path.stat(), self._directory))
         if not is_same or (self._had_data and not has_data):
             return StorageError(f"{path} was deleted, moved or replaced while the store was open")
         self._had_data = self._had_data or has_data

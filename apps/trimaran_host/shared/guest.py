@@ -18,6 +18,7 @@ import anyio
 
 import trimaran
 from trimaran.failures import StartupError
+from trimaran.file_status import is_file, seems
 from trimaran_client.remote.connecting import EtcdctlConnection, RemoteClient
 from trimaran_client.remote.endpoint import ServerEndpoint
 from trimaran_client.system import SYSTEM
@@ -60,7 +61,7 @@ class Guest(EtcdctlConnection):
                 await leave(self._command, Role.LEAVING_COMMAND)
 
     async def _before_dial(self, endpoint: ServerEndpoint) -> None:
-        if endpoint != self._endpoint or self._run.data_dir.is_file():  # dialling explains that mistake
+        if endpoint != self._endpoint or seems(is_file, self._run.data_dir):  # dialling explains that mistake
             return
         try:
             with self._run.explained():

@@ -26,6 +26,7 @@ import anyio
 import trimaran
 from trimaran.disk.forks import release_in_children
 from trimaran.failures import StartupError
+from trimaran.file_status import exists, seems
 from trimaran_client.file_locks import NO_FORK, LockFile, is_locked
 from trimaran_client.in_progress import in_progress
 from trimaran_client.log_relay import LOG
@@ -133,7 +134,7 @@ def _spawn(plan: Plan, run: RunDirectory, lock: LockFile, stdin: socket.socket) 
             stdout=log.fileno(),
             stderr=log.fileno(),
             pass_fds=[lock.fileno()],
-            cwd=plan.working_directory if os.access(plan.working_directory, os.X_OK) else "/",
+            cwd=plan.working_directory if os.access(plan.working_directory, os.X_OK) else "/",  # noqa: TID251 - any directory works
             env=plan.environment,
             start_new_session=True,
             **identity,
@@ -149,7 +150,7 @@ def _interpreter() -> str:
         )
     installed = Path(sys.exec_prefix, "bin", f"python{sys.version_info.major}.{sys.version_info.minor}")
     for path in (Path(sys.executable or ""), installed):
-        if path.name.lower().startswith("python") and path.exists():
+        if path.name.lower().startswith("python") and seems(exists, path):
             return str(path)
     raise StartupError(
         f"there is no Python interpreter for the store's host process at {installed}: run `trimaran serve` on the "

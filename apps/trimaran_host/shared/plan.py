@@ -19,6 +19,7 @@ from typing import Any, Final
 
 import trimaran
 from trimaran.disk.datadir import is_used
+from trimaran.file_status import exists, is_file, seems
 from trimaran.platforms import require_posix
 from trimaran_host.shared.other_folders import refuse_other_folder
 from trimaran_host.shared.profile import FILE, SCHEME, is_profile
@@ -62,7 +63,7 @@ class Plan:
 
 
 def make_plan(location: str | os.PathLike[str] | None, keywords: Mapping[str, Any]) -> Plan:
-    """Work out a store's directory, terms and settings. Raises ConfigError, or TypeError for wrong arguments."""
+    """Work out a store's directory, terms and settings. Raises a StartupError, or TypeError for wrong arguments."""
     require_posix("a store in a directory")
     keywords = _with_location(location, keywords)
     if "data_dir" in keywords:
@@ -89,7 +90,7 @@ def make_plan(location: str | os.PathLike[str] | None, keywords: Mapping[str, An
 
 
 def is_config_file(path: str) -> bool:
-    return os.path.isfile(path) or has_config_name(path)
+    return seems(is_file, path) or has_config_name(path)
 
 
 def _with_location(location: str | os.PathLike[str] | None, keywords: Mapping[str, Any]) -> dict[str, Any]:
@@ -98,7 +99,11 @@ def _with_location(location: str | os.PathLike[str] | None, keywords: Mapping[st
             raise TypeError("the store's location is missing: pass a directory, a configuration file or a URL")
         return dict(keywords)
     name = "config_file" if is_config_file(os.path.expanduser(location)) else "data_dir"
-    if name == "config_file" and (file := Path(os.path.expanduser(location))).name == FILE and is_profile(file.parent):
+    if (
+        name == "config_file"
+        and (file := Path(os.path.expanduser(location))).name == FILE
+        and seems(is_profile, file.parent)
+    ):
         raise trimaran.ConfigError(f"{file} belongs to a client profile: pass {SCHEME}{file.parent}")
     if name in keywords:
         raise TypeError(f"pass either the location or {name}, not both")
@@ -117,22 +122,25 @@ def _check_directory(keywords: Mapping[str, Any]) -> None:
         raise trimaran.ConfigError(f"invalid directory for the store: {mistake}")
     if ":" in text.partition("/")[0]:
         raise trimaran.ConfigError("invalid directory for the store: begin a URL with http://, or a path with ./")
-    if not _SCHEMES.isdisjoint(Path(text).parts) and not os.path.exists(text):
+    if not _SCHEMES.isdisjoint(Path(text).parts) and not seems(exists, text):
         raise trimaran.ConfigError(
             "invalid directory for the store: it has a URL after a directory; pass the URL alone, as a str"
         )
     file = Path(text, "member.toml")
-    if "config_file" not in keywords and os.path.exists(file) and not is_used(file.parent):
+    with RunDirectory(file.parent).explained():
+        is_members_folder = "config_file" not in keywords and exists(file) and not is_used(file.parent)
+    if is_members_folder:
         raise trimaran.ConfigError(f"{text} has a member's configuration, but no data: open {file} instead")
 
 
 def _check_relative(file: Path, data_dir: Path) -> None:
     """Refuse a new store at a relative path, except from the file's folder: each working directory would get one."""
-    try:
-        exists = is_used(data_dir) or RunDirectory(data_dir).path.exists()
-    except OSError:
-        return  # opening reports it
-    if not (data_dir.is_absolute() or exists or file.parent.samefile(".")):
+    run = RunDirectory(data_dir)
+    with run.explained():
+        is_misplaced = not (
+            data_dir.is_absolute() or is_used(data_dir) or exists(run.path) or file.parent.samefile(".")
+        )
+    if is_misplaced:
         raise trimaran.ConfigError(
             f"{file} would create a new store in {data_dir.absolute()}, because its data-dir is relative to the working "
             f"directory: make it absolute, or run the program in {file.parent}"

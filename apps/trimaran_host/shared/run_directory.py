@@ -44,6 +44,7 @@ from typing import Final
 from trimaran.disk.datadir import LOCK, check_no_etcd, check_no_failed_restore, is_used, make_dirs
 from trimaran.disk.fsync import replace_file
 from trimaran.failures import StartupError
+from trimaran.file_status import exists
 from trimaran.hooks.storage import StorageError, StorageLockedError
 from trimaran_client.file_locks import NO_FORK, LockFile, is_locked, local_lock_option
 from trimaran_client.log_relay import LOG
@@ -193,7 +194,7 @@ class RunDirectory:
                 f"`trimaran serve` has stopped on {self.data_dir}: start it again. To continue without it and its "
                 f"settings, stop all processes that have the store open, and delete {self.terms}"
             )
-        if (self.path / "trimaran.settings").exists():
+        if exists(self.path / "trimaran.settings"):
             return StartupError(
                 f"the store of {self.data_dir} is in a shared log, such as PostgreSQL: start its program"
             )

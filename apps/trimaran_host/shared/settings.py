@@ -15,6 +15,7 @@ from pathlib import Path
 from types import BuiltinFunctionType, FunctionType
 from typing import Any, Final
 
+from trimaran.file_status import exists, seems
 from trimaran.hooks.frontend import SECRET_SETTINGS
 from trimaran.hooks.loader import PluginError, Plugins
 from trimaran.node import ConfigError, NodeConfig, selected_plugins
@@ -54,7 +55,7 @@ def comparable(given: Mapping[str, Any], config: NodeConfig) -> dict[str, str]:
             is_path = declared.is_named_as_path(table, name, value)
             is_path |= (table, name) == (BACKUP, "url") and isinstance(value, str | Path) and "://" not in str(value)
             text = os.path.abspath(os.path.expanduser(value)) if is_path else _hashed(value)
-            if is_path and declared.is_secret(table, name) and not os.path.exists(text):  # it may not be a path
+            if is_path and declared.is_secret(table, name) and not seems(exists, text):  # it may not be a path
                 text = hash_of(repr(text))
             if (table, name) == (BACKUP, "restore"):  # `Terms.restores` reads it
                 text = str(value).lower()

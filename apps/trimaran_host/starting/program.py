@@ -16,6 +16,7 @@ from typing import Final
 import trio
 
 from trimaran.disk.listing import names_in
+from trimaran.file_status import is_file
 from trimaran.hooks.loader import Plugins
 from trimaran.hooks.log import Logger
 from trimaran.node import Node
@@ -66,7 +67,7 @@ async def run_node(
 def _closed_second(data_dir: Path) -> int:
     """Estimate when the store closed from its newest file, as a clean stop writes the state. Ignores future times."""
     try:
-        times = [each.stat().st_mtime for each in map(data_dir.joinpath, names_in(data_dir)) if each.is_file()]
+        times = [each.stat().st_mtime for each in map(data_dir.joinpath, names_in(data_dir)) if is_file(each)]
     except OSError:  # the store is new, or opening it reports the error
         return 0
     return int(max((each for each in times if each <= SYSTEM.unix_time()), default=0))

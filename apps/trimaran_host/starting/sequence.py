@@ -13,6 +13,7 @@ import trio
 
 from trimaran.disk.datadir import is_used
 from trimaran.disk.fsync import replace_file
+from trimaran.file_status import exists
 from trimaran.hooks.loader import Plugins
 from trimaran.hooks.log import Logger
 from trimaran.node import (
@@ -27,6 +28,7 @@ from trimaran.runtime.storage.repair_files import is_clustered, read_peers
 from trimaran_backup.guard import after_swap, without_restore
 from trimaran_backup.launcher import Launcher
 from trimaran_host.shared.other_folders import refuse_other_folder
+from trimaran_host.shared.run_directory import RunDirectory
 from trimaran_host.starting.discovery import Discovery
 from trimaran_host.starting.refusals import require_recorded
 from trimaran_server import node as server
@@ -52,9 +54,11 @@ async def start_node(
         await require_recorded(config, plugins, log)
     config = await discovery.settled(config, log)
     after_swap(config, log)
-    is_new = not is_used(config.data_dir)
-    backup = backup_start(config, plugins, log, launcher)
-    async with _rejoining(await backup.prepare() if backup else without_restore(config), plugins, log) as node:
+    with RunDirectory(config.data_dir).explained():
+        is_new = is_lasting and not is_used(config.data_dir)
+        backup = backup_start(config, plugins, log, launcher)
+        prepared = await backup.prepare() if backup else without_restore(config)
+    async with _rejoining(prepared, plugins, log) as node:
         if not config.is_for_commands:
             if config.is_embedded and is_lasting:  # commands start no server, so that records nothing
                 _record(config, optional_observers(node), log)
@@ -155,12 +159,12 @@ def _record(config: NodeConfig, optional: list[str], log: Logger) -> None:
 
 
 def _mark(config: NodeConfig, log: Logger, *, is_new: bool) -> None:
-    if "backup" in config.tasks:
-        name, is_due = HAD_BACKUP, config.is_embedded or is_unrelated_to_backup(config.data_dir)
-    else:
-        name, is_due = BEGAN_EMPTY, is_new and not config.is_embedded and len(config.initial_peer_urls()) == 1
     try:
-        if is_due and is_used(config.data_dir) and not (config.data_dir / name).exists():
+        if "backup" in config.tasks:
+            name, is_due = HAD_BACKUP, config.is_embedded or is_unrelated_to_backup(config.data_dir)
+        else:
+            name, is_due = BEGAN_EMPTY, is_new and not config.is_embedded and len(config.initial_peer_urls()) == 1
+        if is_due and is_used(config.data_dir) and not exists(config.data_dir / name):
             replace_file(config.data_dir / name, b"")
     except OSError as error:
         log.warning("settings_not_recorded", reason=str(error))

@@ -14,6 +14,7 @@ from random import Random
 from typing import TYPE_CHECKING, Any, Final
 
 from trimaran.api import messages as pb
+from trimaran.file_status import exists
 from trimaran.hooks.storage import StorageError
 from trimaran.state import auth
 from trimaran_testing.sim.disk import Rows
@@ -117,7 +118,7 @@ class Damage:
 
     def _keys(self) -> bytes:
         key_file = self._world.features.key_file
-        return key_file.read_bytes() if key_file.exists() else b""
+        return key_file.read_bytes() if exists(key_file) else b""
 
     def _struck(self, host: Host, what: str, *, stops: bool) -> None:
         self._world.trace("is damaged:", host, what)

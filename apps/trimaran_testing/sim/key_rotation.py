@@ -10,6 +10,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from trimaran.file_status import exists
 from trimaran_cipher.cipher import KEY_BYTES, Key
 from trimaran_cipher.key_file import KeyFile, read_key_file, write_key_file
 from trimaran_support.key_report import REENCRYPT_PATH, STATUS_PATH, KeyReport
@@ -24,7 +25,7 @@ _STEP_US: Final = 500_000
 
 
 def has_old_keys(file: Path) -> bool:
-    return file.exists() and len(read_key_file(file).keys) > 1
+    return exists(file) and len(read_key_file(file).keys) > 1
 
 
 def put_keys_back(file: Path, removed: Sequence[Key]) -> None:

@@ -6,6 +6,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, BinaryIO, Final
 
+from trimaran.file_status import exists
 from trimaran.hooks.frontend import FrontendOptions, FrontendPlugin, Served
 from trimaran.hooks.storage import LogStore, StateStore, StorageOptions, StoragePlugin
 from trimaran.hooks.wrapper import Wrapper
@@ -34,7 +35,7 @@ def storage_plugin(host: Host) -> StoragePlugin:
     def open_state(options: StorageOptions) -> StateStore:
         guard.passing("open")
         host.store = None
-        if not (options.data_dir / _STATE_FILE).exists():
+        if not exists(options.data_dir / _STATE_FILE):
             host.discard_state()
             (options.data_dir / _STATE_FILE).touch()
         faults.check_state("open_state")

@@ -14,6 +14,8 @@ from tempfile import mkdtemp
 from typing import Any
 
 from trimaran.disk.directory_id import new_directory_id
+from trimaran.disk.listing import matching
+from trimaran.file_status import is_dir
 from trimaran.hooks.loader import PluginError, Plugins
 from trimaran.hooks.storage import LogStore, StateStore, StorageOptions, StoragePlugin
 from trimaran.runtime.base.config import NodeConfig
@@ -71,8 +73,8 @@ class PluginDisk:
     def discard_state(self) -> None:
         self._close_state()
         for pattern in self._state_plugin.state_files:
-            for path in list(self._data_dir.glob(pattern)):
-                (shutil.rmtree if path.is_dir() else Path.unlink)(path)
+            for path in matching(self._data_dir, pattern):
+                (shutil.rmtree if is_dir(path) else Path.unlink)(path)
 
     def copy(self) -> PluginDisk:
         config = self._config

@@ -6,6 +6,7 @@ import shutil
 from pathlib import Path
 from typing import Any, Final
 
+from trimaran.file_status import exists
 from trimaran.hooks.order import OrderPlugin
 from trimaran.runtime.base.worker import Arrivals, Worker
 from trimaran_server.node import Node
@@ -38,7 +39,7 @@ class SharedHost(Host):
         self.world.damage.state_replaced(self)
 
     def start(self) -> None:
-        if self._cache_dir.exists() and self.random.random() < _DELETED:
+        if exists(self._cache_dir) and self.random.random() < _DELETED:
             shutil.rmtree(self._cache_dir)
         super().start()
 

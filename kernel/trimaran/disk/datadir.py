@@ -22,6 +22,7 @@ from trimaran.disk.directory_id import ID_LINE, checked_id, new_directory_id
 from trimaran.disk.forks import release_in_children
 from trimaran.disk.fsync import fsync_dir, replace_file
 from trimaran.disk.listing import is_system_file, names_in
+from trimaran.file_status import exists, is_dir, is_file, lexists, unless_too_long
 from trimaran.flock import try_lock, unlock
 from trimaran.hooks.storage import StorageError, StorageForeignError, StorageLockedError
 
@@ -154,8 +155,12 @@ class DataDir:
         use, or is not the directory of this member's log.
         """
         link = self.path / LOG_LINK
-        chosen = os.path.lexists(link)
-        if chosen and not link.exists():
+        try:
+            chosen = lexists(link)
+            is_missing = chosen and not exists(link)
+        except OSError as error:
+            raise StorageError(f"the log's directory {link} cannot be read: {error.strerror or error}") from error
+        if is_missing:
             # An empty log next to an old state would be a member that has forgotten its votes.
             raise StorageError(
                 f"the log of this member is in {os.readlink(link)}, which is missing: mount its disk. "
@@ -240,13 +245,13 @@ def open_data_dir(path: Path, *, tighten: bool = True) -> DataDir:
 
 
 def is_used(path: Path) -> bool:
-    """Whether a member has marked this directory as its data directory."""
-    return (Path(path) / _FORMAT).is_file()
+    """Whether a member has marked this directory as its data directory. Raises OSError."""
+    return is_file(Path(path) / _FORMAT)
 
 
 def is_open_here(path: Path) -> bool:
     """Whether this process holds the directory, or its parent did during the fork. Waiting for it is then futile."""
-    return (path / LOCK).exists() and _file_id(path / LOCK) in _holders
+    return exists(path / LOCK) and _file_id(path / LOCK) in _holders
 
 
 def hold_unused(path: Path) -> DataDir:
@@ -277,7 +282,7 @@ def _hold(path: Path, settle: Callable[[Path], None], *, tighten: bool) -> DataD
 
 def check_no_etcd(path: Path) -> None:
     """Raises StorageForeignError if the directory contains etcd's data. The text says how to migrate it."""
-    if any((path / "member" / part).is_dir() for part in ("snap", "wal")):
+    if any(is_dir(path / "member" / part) for part in ("snap", "wal")):
         raise StorageForeignError(
             f"{path} is an etcd data directory (it contains 'member'), which trimaran cannot open: start etcd "
             "on it again and copy the data to a new directory with `trimaran migrate`, or save a snapshot and use "
@@ -303,8 +308,11 @@ def restore_markers(path: Path) -> tuple[Path, Path]:
 
 
 def check_no_failed_restore(path: Path) -> None:
+    """Raises StorageForeignError, OSError."""
+    if is_used(path):
+        return
     for marker in restore_markers(path):
-        if os.path.lexists(marker) and not is_used(path):
+        if unless_too_long(lexists, marker):  # its name is longer than the directory's
             raise StorageForeignError(
                 f"a restore or migration into {path} has failed, was interrupted or is still running: complete one "
                 f"first. To start without its data, delete {marker}"
@@ -325,7 +333,7 @@ def _check_unused(path: Path) -> None:
 def make_dirs(path: Path, mode: int = 0o700) -> None:
     """Create a directory and its missing parents, durably."""
     missing = []
-    while not path.exists():
+    while not exists(path):
         missing.append(path)
         path = path.parent
     for directory in reversed(missing):
@@ -384,13 +392,13 @@ def read_format(path: Path) -> dict[str, str]:
 
 def _write_format(path: Path, found: dict[str, str]) -> None:
     """Write `format` durably, and all names in the directory. Does nothing if the content is the same."""
-    version = _FORMAT_LOG_LINK if os.path.lexists(path / LOG_LINK) else _FORMAT_COMMON
+    version = _FORMAT_LOG_LINK if lexists(path / LOG_LINK) else _FORMAT_COMMON
     if _WRAPPERS in found:
         version = FORMAT_VERSION
     text = f"{_MAGIC} {version}\n" + "".join(f"{role} {name}\n" for role, name in sorted(found.items()))
-    if (path / _FORMAT).exists() and (path / _FORMAT).read_text(encoding="utf-8", errors="replace") == text:
-        return
-    replace_file(path / _FORMAT, text.encode())
+    is_new = not exists(path / _FORMAT)
+    if is_new or (path / _FORMAT).read_text(encoding="utf-8", errors="replace") != text:
+        replace_file(path / _FORMAT, text.encode(), is_new=is_new)
 
 
 def _file_id(file: int | Path) -> tuple[int, int]:

@@ -65,7 +65,7 @@ class PartFile:
         fsync_file(self.file.fileno())
         self.file.close()  # Windows cannot rename an open file
         if is_new:
-            _rename_new(self.path, self._target)
+            rename_new(self.path, self._target)
         else:
             os.replace(self.path, self._target)
         self._is_kept = True
@@ -97,12 +97,17 @@ def replace_file(
         part.keep(is_new=is_new)
 
 
-def _rename_new(fresh: Path, path: Path) -> None:
+def rename_new(fresh: Path, path: Path) -> None:
+    """Rename a file, but raise FileExistsError rather than replace one. After a crash, it may have both names."""
     try:
         os.link(fresh, path)
     except OSError:  # it exists, or the file system has no hard links
         path.touch(0o600, exist_ok=False)
-        os.replace(fresh, path)
+        try:
+            os.replace(fresh, path)
+        except OSError:
+            path.unlink()  # the next attempt would take the empty file for damaged data
+            raise
     else:
         fresh.unlink()
 

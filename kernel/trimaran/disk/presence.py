@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from trimaran.disk.datadir import LOCK, LOG_LINK, DataDir
+from trimaran.file_status import lexists
 from trimaran.hooks.storage import StorageError
 
 #: The files of the built-in stores. Of those that differ only in a number, the one with the highest is open.
@@ -29,7 +30,11 @@ class Presence:
     def __init__(self, data_dir: DataDir) -> None:
         self._path = data_dir.path.absolute()
         self._lock = os.fstat(data_dir.fileno())
-        self.log_dir = self._path / LOG_LINK if os.path.lexists(self._path / LOG_LINK) else self._path
+        try:
+            has_link = lexists(data_dir.path / LOG_LINK)
+        except OSError as error:
+            raise StorageError(f"data directory {self._path} cannot be read: {error.strerror or error}") from error
+        self.log_dir = self._path / LOG_LINK if has_link else self._path
         self._seen: dict[str, _File] | None = None
 
     def remember(self) -> None:

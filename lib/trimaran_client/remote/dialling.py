@@ -16,6 +16,7 @@ from typing import Final
 
 import anyio
 
+from trimaran.file_status import exists
 from trimaran.platforms import AF_UNIX
 from trimaran_client.file_locks import is_locked
 from trimaran_client.remote.endpoint import ServerEndpoint, creation_advice, is_directory, request_socket
@@ -58,8 +59,8 @@ async def dial(
 
 
 def _has_store(endpoint: ServerEndpoint) -> bool:
-    """Like `datadir.is_used`, which a client must not import, because it is server code."""
-    return os.path.exists(os.path.join(endpoint.url, "format"))
+    """Like `datadir.is_used`, which a client must not import, because it is server code. Raises OSError."""
+    return exists(os.path.join(endpoint.url, "format"))
 
 
 async def _connect_to_directory(endpoint: ServerEndpoint) -> socket.socket:
@@ -72,9 +73,10 @@ async def _connect_to_directory(endpoint: ServerEndpoint) -> socket.socket:
             await anyio.sleep(_SOCKET_CHECK_S)
         if is_locked(Path(endpoint.path).with_name("host.lock")):  # macOS also refuses if the backlog is full
             raise DialFailed("its host is not accepting connections: it is busy, starting or stopping")
+        has_store = _has_store(endpoint)
     except NotADirectoryError as error:
         raise DialFailed("not a directory: for a configuration file, use its data-dir") from error
     except OSError as error:
         raise DialFailed(f"cannot reach or request its socket: {describe_error(error)}") from error
-    advice = "" if _has_store(endpoint) else f", and it has no store: {creation_advice(endpoint.url)}"
+    advice = "" if has_store else f", and it has no store: {creation_advice(endpoint.url)}"
     raise DialFailed(f"no process has this directory open with open_store or `trimaran serve`{advice}")

@@ -8,6 +8,7 @@ from itertools import count
 from pathlib import Path
 
 from trimaran.disk.datadir import open_data_dir
+from trimaran.file_status import exists
 from trimaran.hooks.loader import Plugins
 from trimaran.hooks.log import Logger
 from trimaran.hooks.storage import StorageError, StorageForeignError
@@ -26,7 +27,7 @@ def set_aside(config: NodeConfig, plugins: Plugins, log: Logger) -> None:
         aside, identity = finish_swap(data_dir), read_identity(data_dir)
         if identity is not None and is_forced_out(data_dir):
             names = (f"removed-{identity.member:x}{f'-{n}' if n > 1 else ''}" for n in count(1))
-            name = next(each for each in names if not (data_dir / ASIDE / each).exists())  # a restore repeats IDs
+            name = next(each for each in names if not exists(data_dir / ASIDE / each))  # a restore repeats IDs
             with open_data_dir(data_dir, tighten=False), beside(data_dir, name) as (new, wal_dir):
                 _create(replace(config, data_dir=new, wal_dir=wal_dir), plugins, identity, data_dir)
             aside = finish_swap(data_dir)

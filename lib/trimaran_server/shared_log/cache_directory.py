@@ -17,6 +17,7 @@ from typing import Final
 from trimaran.disk.datadir import make_dirs
 from trimaran.disk.forks import release_in_children
 from trimaran.disk.listing import names_in
+from trimaran.file_status import exists, is_dir, is_symlink
 from trimaran.flock import try_lock, unlock
 from trimaran.hooks.storage import StorageError, StorageForeignError, StorageLockedError
 
@@ -73,12 +74,12 @@ class CacheDirectory:
 
     def has_failed(self) -> bool:
         """Whether a member has marked the cache as unusable. Raises OSError."""
-        return any((store / FAILED).exists() for store in self._stores())
+        return any(exists(store / FAILED) for store in self._stores())
 
     def clear(self) -> None:
         """Delete the cache. Raises OSError."""
         for store in self._stores():
-            if store.is_symlink() or not store.is_dir():
+            if is_symlink(store) or not is_dir(store):
                 store.unlink()
             else:
                 shutil.rmtree(store)

@@ -15,6 +15,7 @@ from typing import TypeVar
 import trio
 
 from trimaran.disk.datadir import is_used
+from trimaran.file_status import seems
 from trimaran.hooks.loader import Plugins, make_options
 from trimaran.hooks.log import Logger
 from trimaran.hooks.order import AwayError, Position, SharedLog, SharedLogError, SharedLogOptions, TimedLog, View
@@ -66,7 +67,7 @@ class SharedLogEngine:
     _cache: StateCache | None = None
 
     def configure(self, config: NodeConfig, plugins: Plugins, log: Logger) -> NodeConfig:  # noqa: ARG002
-        if is_used(config.data_dir):
+        if seems(is_used, config.data_dir):
             log.warning("data_dir_unused", path=str(config.data_dir), next_step="`trimaran migrate` copies its keys")
         if config.state_cache_dir is not None:  # an embedding program may change its working directory
             config = replace(config, state_cache_dir=Path(config.state_cache_dir).absolute())

@@ -7,7 +7,6 @@ Invariant: a folder is neither closed nor deleted while a view of it is open.
 
 from __future__ import annotations
 
-import os
 import re
 import shutil
 import threading
@@ -20,7 +19,9 @@ from typing import Final
 from uuid import uuid4
 
 from trimaran.disk.fsync import fsync_dir, replace_file
+from trimaran.disk.listing import matching
 from trimaran.disk.space import check_space_to_defragment
+from trimaran.file_status import exists, is_dir, is_file
 from trimaran.hooks.log import Logger
 from trimaran.hooks.storage import StorageCorruptError, StorageError, StorageOptions
 from trimaran_support.ordered.database import Database, ReadRange
@@ -105,12 +106,13 @@ class Folders:
         self._lock = threading.Lock()
         self._has_tidied = self._has_failed = self._is_closed = False
         with _translated(kind, self._pointer):
-            self._live = _Folder(kind, self._read_pointer(), arguments, self._log) if self._pointer.exists() else None
+            self._live = _Folder(kind, self._read_pointer(), arguments, self._log) if exists(self._pointer) else None
         if self._live is None and (found := self._found()):  # or a crash has interrupted the first write
             self._log.warning("storage_pointer_missing", file=str(self._pointer), next_step=_advice(found))
 
     def _found(self) -> list[Path]:
-        return sorted(self._directory.glob(_folder_pattern(self._name)))
+        with _translated(self._kind, self._directory):
+            return matching(self._directory, _folder_pattern(self._name))
 
     def _read_pointer(self) -> Path:
         name = self._pointer.read_text("ascii", "replace").strip()
@@ -118,7 +120,7 @@ class Folders:
             advice = f"; {_advice(found)}" if (found := self._found()) else ""
             raise StorageCorruptError(f"{self._pointer} does not name a database{advice}")
         path = self._directory / name
-        if not (path.is_dir() and any(path.iterdir())):  # a library would create an empty database in its place
+        if not (is_dir(path) and any(path.iterdir())):  # a library would create an empty database in its place
             raise StorageCorruptError(f"{path} is missing or empty, but {self._pointer.name} names it as the database")
         return path
 
@@ -151,10 +153,10 @@ class Folders:
 
     def file_bytes(self) -> int:
         total, folder = 0, self._live
-        for directory, _, names in os.walk(folder.path) if folder else ():
-            for name in names:
-                with suppress(OSError):  # the library has just deleted it
-                    total += os.path.getsize(os.path.join(directory, name))
+        with _translated(self._kind, self._directory):
+            for path in matching(folder.path, "**/*") if folder else ():
+                with suppress(FileNotFoundError):  # the library has just deleted it
+                    total += path.stat().st_size if is_file(path) else 0
         return total
 
     def check_space_to_copy(self, copied_bytes: int) -> None:
@@ -169,7 +171,8 @@ class Folders:
     def sync(self) -> None:
         with (folder := self._writable()).errors():
             folder.database.sync()
-        if not (folder.path.is_dir() and self._pointer.is_file()):  # the log must not be truncated after this sync
+            is_in_place = is_dir(folder.path) and is_file(self._pointer)
+        if not is_in_place:  # the log must not be truncated after this sync
             raise StorageError(f"{folder.path} or {self._pointer.name} was deleted or moved while the member ran")
 
     def _writable(self) -> _Folder:
@@ -199,7 +202,7 @@ class Folders:
         new = self._filled(rows)
         try:
             with new.errors():
-                replace_file(self._pointer, new.path.name.encode())
+                replace_file(self._pointer, new.path.name.encode(), is_new=self._live is None)
         except BaseException:
             self._has_failed = True  # a restart may find either folder, so a later write could be lost
             new.release()

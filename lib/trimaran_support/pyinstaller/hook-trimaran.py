@@ -10,6 +10,8 @@ from pkgutil import iter_modules
 
 from PyInstaller.utils.hooks import collect_data_files, copy_metadata
 
+from trimaran.disk.listing import matching
+
 #: The command line and the development tools, whose dependencies are large.
 _OMITTED = (
     "trimaran_cli",
@@ -24,9 +26,9 @@ def _modules(package: str) -> Iterator[str]:
     """Imports none of them, because a plugin's extra may be missing."""
     spec = find_spec(package)
     for root in map(Path, (spec and spec.submodule_search_locations) or ()):
-        for source in root.rglob("*.py"):
+        for source in matching(root, "**/*.py"):
             yield ".".join(source.relative_to(root.parent).with_suffix("").parts).removesuffix(".__init__")
-            if any(source.parent.glob(f"{source.stem}.*.so")):
+            if any(matching(source.parent, f"{source.stem}.*.so")):
                 yield from _imports(source)
 
 

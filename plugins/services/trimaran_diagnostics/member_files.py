@@ -9,9 +9,11 @@ import hashlib
 import json
 import tomllib
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from trimaran.file_status import exists
 from trimaran.hooks.transport import TransportError
 from trimaran.node import NodeConfig
 from trimaran_support import revoked_keys
@@ -33,8 +35,9 @@ def summarize(config: NodeConfig) -> Summary:
     if not clients.trusted_ca_file:
         return {}
     folder = Path(clients.trusted_ca_file).absolute().parent
-    if not (folder / CONFIG_FILE).exists():
-        return {}
+    with suppress(OSError):  # the summary then reports the file as unreadable
+        if not exists(folder / CONFIG_FILE):
+            return {}
     readers: dict[str | Path, Callable[[Path], list[str]]] = {
         folder / CONFIG_FILE: _members,
         folder / revoked_keys.FILE_NAME: _revoked_keys,

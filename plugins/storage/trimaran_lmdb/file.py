@@ -25,6 +25,7 @@ import lmdb
 from lmdb.verify import VerifyError, verify
 
 from trimaran.disk.fsync import fsync_data, fsync_dir, full_fsync
+from trimaran.file_status import exists
 from trimaran.hooks.storage import StorageCorruptError, StorageError, StorageForeignError, StorageUnrecognizedError
 
 #: Default for the maximum size of a file. This is only address space: pages are loaded when they are read.
@@ -97,7 +98,7 @@ class LmdbFile:
     def _found(self) -> list[int]:
         pattern = re.compile(rf"{self._kind.name}-([1-9]\d*)\.mdb")
         with self.errors(self._folder, "looking for its files"):
-            names = os.listdir(self._folder) if self._folder.exists() else []
+            names = os.listdir(self._folder) if exists(self._folder) else []
         return [int(match[1]) for name in names if (match := pattern.fullmatch(name))]
 
     def _open(self, number: int, *, writable: bool) -> Opened:

@@ -22,7 +22,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from trimaran.disk.fsync import fsync_data, fsync_dir, full_fsync
+from trimaran.disk.fsync import fsync_data, fsync_dir, full_fsync, rename_new
+from trimaran.file_status import exists
 from trimaran.hooks.storage import StorageCorruptError, StorageError, StorageForeignError, StorageUnrecognizedError
 
 if TYPE_CHECKING:
@@ -103,9 +104,9 @@ def check_file(path: Path, schema: Schema) -> None:
             "or newer is required: install a Python that bundles SQLite (`uv python install`), or change --storage"
         )
     with storage_errors(path, "opening it"):
-        if path.exists():
+        if exists(path):
             _check_header(path, schema)
-        elif _wal(path).exists():
+        elif exists(_wal(path)):
             # SQLite would apply it to any file with the matching name.
             raise StorageCorruptError(f"{path} is missing, but its -wal exists: restore both, or remove both")
 
@@ -130,7 +131,7 @@ class ReadOnlyDatabase:
                 raise
 
     def _connect(self, path: Path, schema: Schema) -> sqlite3.Connection:
-        if not path.exists():
+        if not exists(path):
             connection = _connect(":memory:")
             _migrate(connection, schema)
             return connection
@@ -145,10 +146,10 @@ class ReadOnlyDatabase:
     def _connect_found(self, path: Path) -> sqlite3.Connection:
         wal, shm = _wal(path), path.with_name(f"{path.name}-shm")
         uri = f"{path.absolute().as_uri()}?mode=ro"
-        if not wal.exists() or wal.stat().st_size <= _WAL_HEADER_BYTES:
+        if not exists(wal) or wal.stat().st_size <= _WAL_HEADER_BYTES:
             return _connect(f"{uri}&immutable=1")
         _check_wal_header(wal)
-        if not shm.exists():
+        if not exists(shm):
             # SQLite requires this file to exist before it can work without it; it never reads it.
             os.close(os.open(shm, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600))
             self._made_shm = shm
@@ -261,7 +262,8 @@ class Writer:
         self._wal_bytes = self._unsynced_bytes = 0
         with storage_errors(path, "opening it"):
             check_file(path, schema)
-            if not path.exists():
+            _fresh(path).unlink(missing_ok=True)  # left by a crash in `_create`, perhaps as a second name of `path`
+            if not exists(path):
                 _create(path, schema)
             self.connection = _connect(path.absolute().as_uri())
             try:
@@ -422,9 +424,13 @@ class Writer:
         self.connection.close()
 
 
+def _fresh(path: Path) -> Path:
+    return path.with_name(f"{path.name}.new")
+
+
 def _create(path: Path, schema: Schema) -> None:
-    fresh = path.with_name(f"{path.name}.new")
-    fresh.unlink(missing_ok=True)
+    """Raises FileExistsError rather than replace a database."""
+    fresh = _fresh(path)
     # SQLite gives its additional files the same mode as the database file.
     os.close(os.open(fresh, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600))
     connection = _connect(fresh.absolute().as_uri())
@@ -438,7 +444,7 @@ def _create(path: Path, schema: Schema) -> None:
         _migrate(connection, schema)
     finally:
         connection.close()
-    os.rename(fresh, path)
+    rename_new(fresh, path)
     fsync_dir(path.parent)
 
 
@@ -461,7 +467,7 @@ def _check_wal_header(path: Path) -> None:
     The header is synced before the first frame is written. Source: https://www.sqlite.org/fileformat.html (4.1, 4.2).
     """
     with storage_errors(path, "opening it"):
-        if not path.exists() or path.stat().st_size <= _WAL_HEADER.size:
+        if not exists(path) or path.stat().st_size <= _WAL_HEADER.size:
             return
         with path.open("rb") as file:
             header = file.read(_WAL_HEADER.size)

@@ -180,7 +180,7 @@ class SqliteState:
     def size(self) -> StoreSize:
         total = 0
         for suffix in ("", "-wal", "-shm"):
-            with suppress(FileNotFoundError):
+            with storage_errors(self._path, "measuring it"), suppress(FileNotFoundError):
                 total += os.stat(f"{self._path}{suffix}").st_size
         page_bytes, pages, free = (
             self._read(f"PRAGMA {name}", ())[0][0] for name in ("page_size", "page_count", "freelist_count")

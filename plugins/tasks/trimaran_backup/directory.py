@@ -19,9 +19,10 @@ from pathlib import Path
 from typing import Final
 
 from trimaran.disk.fsync import PartFile, fsync_data, fsync_dir
-from trimaran.disk.listing import is_system_file
+from trimaran.disk.listing import is_system_file, matching
 from trimaran.disk.paced import SYNC_BYTES
 from trimaran.disk.space import RESERVE_BYTES
+from trimaran.file_status import exists, is_file
 from trimaran_backup.errors import ArchiveError, ForbiddenError, UnusableError
 from trimaran_support.locations import without_links
 
@@ -45,7 +46,7 @@ class Directory:
         return Directory(path, path if must_exist else None)
 
     def _check_required(self) -> None:
-        if self._required is not None and not self._required.exists():
+        if self._required is not None and not exists(self._required):
             raise ArchiveError(
                 f"the backup's directory {self._required} does not exist: mount its disk, or for a new backup, run "
                 f"`{shlex.join(['mkdir', '-p', str(self._required)])}`"
@@ -55,13 +56,13 @@ class Directory:
         return os.path.join(self._path, "")
 
     def pages(self) -> Iterator[dict[str, str]]:
-        if os.path.isfile(self._path):
-            raise ArchiveError(f"{self._path} is a file, but a continuous backup is a directory")
         with _reported(f"list {self}"):
+            if is_file(self._path):
+                raise ArchiveError(f"{self._path} is a file, but a continuous backup is a directory")
             self._check_required()
         with _reported(f"list {self}"), suppress(FileNotFoundError), os.scandir(self._path) as found:
             entries = (each for each in found if not is_system_file(each.name))
-            while page := {each.name + "/" * each.is_dir(): "" for each in islice(entries, _PAGE_NAMES)}:
+            while page := {each.name + "/" * os.DirEntry.is_dir(each): "" for each in islice(entries, _PAGE_NAMES)}:
                 yield page
 
     def folder(self, name: str) -> Directory:
@@ -70,14 +71,14 @@ class Directory:
     def make(self) -> None:
         with _reported(f"create {self}"):
             self._check_required()
-            for path in reversed([each for each in (self._path, *self._path.parents) if not each.exists()]):
+            for path in reversed([each for each in (self._path, *self._path.parents) if not exists(each)]):
                 with suppress(FileExistsError):  # another member was faster
                     _make_folder(path, is_above=path != self._path)
                 fsync_dir(path.parent)
 
     def tidy(self) -> None:
         with _reported(f"delete the partial files in {self}"):
-            for part in self._path.glob(_PART_PREFIX + "*"):
+            for part in matching(self._path, _PART_PREFIX + "*"):
                 with suppress(FileNotFoundError):  # its writer has finished
                     if part.stat().st_mtime < time.time() - _ABANDONED_S:
                         part.unlink()

@@ -19,6 +19,7 @@ from typing import Final
 
 from trimaran.disk.datadir import LOCK, UNFINISHED_PREFIX, hold_unused, in_use, is_used, make_dirs
 from trimaran.disk.fsync import fsync_dir, replace_file
+from trimaran.file_status import exists, is_dir, is_symlink
 from trimaran.flock import try_lock
 from trimaran.hooks.storage import StorageForeignError, StorageLockedError
 
@@ -33,7 +34,7 @@ def staged(target: Path, wal_dir: Path | None) -> Iterator[Path]:
     """If the block creates a data directory at this path, it is moved into `target`. Raises StorageError, OSError."""
     make_dirs(target)
     folder, made = target / _FOLDER, target / _FOLDER / "data"
-    if folder.exists():
+    if exists(folder):
         _undo_interrupted(target, wal_dir)
     with hold_unused(target) as held:
         for each in filter(None, (target, wal_dir)):
@@ -44,7 +45,7 @@ def staged(target: Path, wal_dir: Path | None) -> Iterator[Path]:
             if wal_dir is not None:
                 replace_file(folder / _WAL_DIR, bytes(wal_dir.resolve()))
             yield made
-            if made.exists():
+            if exists(made):
                 replace_file(folder / _MOVED, "\n".join(_contents(made)).encode())
                 held.adopt(made)
         finally:
@@ -72,16 +73,16 @@ def _is_same(one: Path, other: Path) -> bool:
 
 def _note(target: Path, name: str) -> str:
     file = target / _FOLDER / name
-    return os.fsdecode(file.read_bytes()) if file.exists() else ""
+    return os.fsdecode(file.read_bytes()) if exists(file) else ""
 
 
 def _contents(folder: Path) -> list[str]:
-    return in_use(os.listdir(folder)) if folder.exists() else []
+    return in_use(os.listdir(folder)) if exists(folder) else []
 
 
 def _remove(folder: Path, names: Iterable[str]) -> None:
     for path in map(folder.joinpath, names):
-        if path.is_dir() and not path.is_symlink():
+        if is_dir(path) and not is_symlink(path):
             shutil.rmtree(path)
         else:
             path.unlink(missing_ok=True)

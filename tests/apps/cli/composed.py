@@ -119,6 +119,7 @@ def interruptions(prod, command, *words):
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(os, "rename", rename)
             patch.setattr(os, "replace", rename)
+            patch.setattr("trimaran.disk.fsync.rename_new", rename)
             if "injected" not in CliRunner().invoke(main, ["cluster", command, str(copy), *words]).output:
                 assert last > 3
                 return

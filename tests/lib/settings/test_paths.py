@@ -69,7 +69,7 @@ def test_dangling_link_and_hanging_file_system_leave_a_path_unchanged(tmp_path, 
     responds = threading.Event()
     with monkeypatch.context() as patched:
         patched.setattr(locations, "_RESOLVE_S", 0.01)
-        patched.setattr(locations.os.path, "exists", lambda _: responds.wait())
+        patched.setattr(locations, "exists", lambda _: responds.wait())
         found = locations.without_links(f"{tmp_path}/volume/app")
         responds.set()
     assert found == f"{tmp_path}/volume/app"

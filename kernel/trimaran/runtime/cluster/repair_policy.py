@@ -19,7 +19,9 @@ import trio
 
 from trimaran.backoff import Backoff
 from trimaran.disk.fsync import fsync_dir, replace_file
+from trimaran.disk.listing import matching
 from trimaran.disk.space import RESERVE_BYTES, NoSpaceError, check_space
+from trimaran.file_status import exists, is_dir, is_file, is_symlink
 from trimaran.hooks.storage import LogContents, StorageError
 from trimaran.hooks.transport import LinkError
 from trimaran.runtime.base.config import AUTO
@@ -73,7 +75,7 @@ def delay_s(recent_repairs: int) -> float:
 
 def _delete(path: Path) -> None:
     """Delete a file, a link or a whole folder, if it exists."""
-    if path.is_dir() and not path.is_symlink():
+    if is_dir(path) and not is_symlink(path):
         shutil.rmtree(path)
     else:
         path.unlink(missing_ok=True)
@@ -129,7 +131,7 @@ class Repairs:
         """The times of recent repairs. With a data directory, they survive a restart."""
         now, file = self._resources.host.unix_time_s(), self._path / HISTORY
         if self._resources.stores.data_dir is not None:
-            lines = file.read_bytes().split() if file.exists() else []
+            lines = file.read_bytes().split() if exists(file) else []
             self._times = [int(line) for line in lines if line.isdigit() and len(line) < 20]
         return [at for at in self._times if abs(now - at) < _WINDOW_S]  # the clock may have gone back
 
@@ -233,7 +235,7 @@ class Repairs:
         """
         worker = self._resources.stores.state_worker
         tried_bytes = max(tried_bytes, await worker.run(self._free_bytes))
-        if self._damaged is _DamagedFiles.IN_THE_WAY and (self._path / KEPT).exists():
+        if self._damaged is _DamagedFiles.IN_THE_WAY and exists(self._path / KEPT):
             await worker.run(self._give_up_kept)
         for _ in range(round(seconds)):
             await trio.sleep(1)
@@ -255,9 +257,9 @@ class Repairs:
             self._log.warning("repair_waiting", reason=reason, next_step=_WAITING_ADVICE)
 
     def _find_damaged(self) -> _DamagedFiles:
-        if not (kept := self._path / KEPT).exists():
+        if not exists(kept := self._path / KEPT):
             return _DamagedFiles.IN_PLACE
-        return _DamagedFiles.SET_ASIDE if (kept / _WAITING).exists() else _DamagedFiles.IN_THE_WAY
+        return _DamagedFiles.SET_ASIDE if exists(kept / _WAITING) else _DamagedFiles.IN_THE_WAY
 
     def _delete_kept(self) -> None:
         for folder in (self._path / KEPT, self._path / _MOVING):
@@ -270,7 +272,7 @@ class Repairs:
             for file in files:
                 _delete(file)
         is_full = self._resources.host.system.free_bytes(self._path) < RESERVE_BYTES // 2
-        if is_full and (self._path / KEPT).exists():  # not even an empty store may open
+        if is_full and exists(self._path / KEPT):  # not even an empty store may open
             self._give_up_kept()
         fsync_dir(self._path)
 
@@ -278,7 +280,7 @@ class Repairs:
         moving = self._path / _MOVING
         moving.mkdir(mode=0o700, exist_ok=True)
         for file in files:
-            if (moving / file.name).exists():  # the store has made a new one since an interruption
+            if exists(moving / file.name):  # the store has made a new one since an interruption
                 _delete(file)
             else:
                 file.rename(moving / file.name)
@@ -288,16 +290,16 @@ class Repairs:
     def _make_space(self, snapshot_bytes: int, estimated_bytes: int | None) -> None:
         kept = self._path / KEPT
         try:
-            if kept.exists():
+            if exists(kept):
                 self._keep_or_delete(snapshot_bytes, estimated_bytes)
             self._check_space(estimated_bytes)  # on some file systems, a deletion frees less than the file's size
         except NoSpaceError:
-            if kept.exists():
+            if exists(kept):
                 self._damaged = _DamagedFiles.SET_ASIDE
                 with suppress(OSError):  # the disk is completely full, which the caller reports
                     replace_file(kept / _WAITING, b"")
             raise
-        if (kept / _WAITING).exists():
+        if exists(kept / _WAITING):
             (kept / _WAITING).unlink()
             fsync_dir(kept)
 
@@ -309,7 +311,7 @@ class Repairs:
     def _keep_or_delete(self, snapshot_bytes: int, estimated_bytes: int | None) -> None:
         """Keep the damaged files if the new state has space to grow, or would not even fit without them."""
         kept = self._path / KEPT
-        kept_bytes = sum(file.stat().st_size for file in kept.rglob("*") if file.is_file())
+        kept_bytes = sum(file.stat().st_size for file in matching(kept, "**/*") if is_file(file))
         self._check_space(estimated_bytes, kept_bytes)
         # A store can be several times as large as its snapshot, and the old one shows how much. An interruption may mean
         # that this estimate was too low, so the second attempt needs a wide margin.

@@ -14,6 +14,7 @@ from typing import Final
 
 from trimaran.api import messages as pb
 from trimaran.disk.fsync import fsync_dir, replace_file
+from trimaran.file_status import exists
 from trimaran.hooks.storage import StorageError
 from trimaran.mvcc.checksums import seal, unseal
 from trimaran.mvcc.errors import ChecksumError
@@ -60,7 +61,7 @@ def is_clustered(data_dir: Path) -> bool:
 
 def write_peers(data_dir: Path, members: Sequence[MemberInfo]) -> None:
     with _accessing(data_dir / _PEERS) as path:
-        if (len(members) > 1 or path.exists()) and read_peers(data_dir) != members:
+        if (len(members) > 1 or exists(path)) and read_peers(data_dir) != members:
             listed = pb.MemberListResponse(members=[member.message() for member in members])
             replace_file(path, seal(b"", listed.SerializeToString()))
 

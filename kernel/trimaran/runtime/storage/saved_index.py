@@ -10,6 +10,7 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Iterator
+from contextlib import suppress
 from functools import partial
 from itertools import takewhile
 from pathlib import Path
@@ -18,6 +19,7 @@ from typing import Final, NamedTuple
 import trio
 
 from trimaran.disk.space import RESERVE_BYTES, check_space, free_bytes
+from trimaran.file_status import exists
 from trimaran.hooks.log import Logger
 from trimaran.hooks.storage import StorageError
 from trimaran.member.base.condition import Use
@@ -79,8 +81,9 @@ class SavedIndex:
         self._log.debug("index_loaded", old_versions=store.index.old_versions.count)
 
     def _read(self) -> _Contents | None:
-        if not os.path.exists(self._path):
-            return None
+        with suppress(OSError):  # reading it reports that
+            if not exists(self._path):
+                return None
         import msgspec  # only now, because most stores have no such file
 
         try:

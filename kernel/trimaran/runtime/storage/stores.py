@@ -10,7 +10,9 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple, NoReturn, Protocol, TypeVar, cast
 
 from trimaran.disk.datadir import DataDir, open_data_dir
+from trimaran.disk.listing import matching
 from trimaran.disk.space import check_space_to_defragment
+from trimaran.failures import reason_of
 from trimaran.hooks.loader import PluginError, Plugins, make_options
 from trimaran.hooks.log import Logger, QuietLog
 from trimaran.hooks.storage import (
@@ -147,7 +149,7 @@ class Stores(StoreJobs):
         self.collectors.forget("state")
         state.close()
         if self.data_dir is not None and self.openers.state_files:
-            found = {file for pattern in self.openers.state_files for file in self.data_dir.path.glob(pattern)}
+            found = {file for pattern in self.openers.state_files for file in matching(self.data_dir.path, pattern)}
             dispose(sorted(found))
         self.state = self.openers.state()
         self.checked = self.state if isinstance(self.state, CheckedState) else None
@@ -265,7 +267,11 @@ def _open(
         if data_dir is not None:
             data_dir.claim(log=log_plugin.name, state=state_plugin.name, wrappers=wrappers.formats)
         log_dir = config.data_dir if data_dir is None else data_dir.log_dir(config.wal_dir)
-        directory_id = None if data_dir is None else data_dir.directory_id()
+        try:
+            directory_id = None if data_dir is None else data_dir.directory_id()
+            is_new = data_dir is not None and data_dir.is_new()
+        except OSError as error:
+            raise StorageError(f"data directory {config.data_dir} cannot be read: {reason_of(error)}") from error
         own = StorageOptions(config.data_dir, state_options, directory_id, logger)
         openers = Openers(
             partial(_open_log, log_plugin, replace(own, data_dir=log_dir, options=log_options), wrappers, collectors),
@@ -274,7 +280,7 @@ def _open(
             log_plugin.on_disk,
             log_plugin.name,
             state_plugin.name,
-            data_dir is not None and data_dir.is_new(),
+            is_new,
         )
         try:
             state = openers.state()
