@@ -269,7 +269,7 @@ class NodeSettings(_PythonOnly, total=False):
     auto_compact_when_full: Annotated[
         Boolean,
         Help(
-            "Drop the oldest history, even within the retention, if a write does not fit into the quota. To keep all "
+            "Drop the oldest history, even within the retention, before it fills the quota. To keep all "
             "history, set this to false, or the retention to 0, on every member."
         ),
     ]

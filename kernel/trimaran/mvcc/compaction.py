@@ -62,6 +62,8 @@ class Compaction:
         """Read or remove about `records_max` records. Returns True when everything is done."""
         if self.done:
             return True
+        if self._store.is_nearly_full:
+            self._hash = None
         if self._hash is not None:
             self._step_hash(self._hash, records_max)
         else:
@@ -80,7 +82,7 @@ class Compaction:
         if self._order is None:
             self._order = DropOrder(store.index, store.finished_compact_revision, self.revision)
             store.dropping_revision = max(store.dropping_revision, self.revision)
-        if store.compacts_urgently:
+        if store.compacts_urgently or store.is_nearly_full:
             records_max = min(_SLICES_MAX * records_max, records_max + _RECORDS_PER_WRITE * len(store.pending))
         store.drop(self._order.drop(records_max))
         if self._order.is_done:

@@ -104,6 +104,7 @@ class Store:
         hash_blocks: those of the latest compaction, if it has finished with a hash (see hash_blocks.py).
         unhashed_revision: a compaction at this revision computes no hash.
         compacts_urgently: compactions take larger steps during a burst of writes.
+        is_nearly_full: they do so too, and give up their hash, which would read all history before any space is freed.
         on_compaction: called when one has been scheduled.
         on_commit: called with the records of each transaction, in the step in which they become visible.
         leased: lease by key after `load`; the owner takes it and sets it to an empty dict.
@@ -131,6 +132,7 @@ class Store:
         self.hash_blocks: list[HashBlock] = []
         self.unhashed_revision = -1
         self.compacts_urgently = False
+        self.is_nearly_full = False
         self.on_compaction: Callable[[], None] | None = None
         self.on_commit: Callable[[list[Revision]], None] | None = None
         self.leased: dict[bytes, int] = {}

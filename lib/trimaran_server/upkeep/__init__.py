@@ -3,7 +3,7 @@
 history_age.py      which revisions are certainly old
 schedule.py         what periodic work remembers between runs
 auto_compaction.py  compacts by age or by count
-history_policy.py   how much history a store without a retention keeps
+history_policy.py   how much history a store keeps
 history_stage.py    the stored stage of that policy
 space_alarm.py      clears the NOSPACE alarm
 space_usage.py      estimates what fills a store

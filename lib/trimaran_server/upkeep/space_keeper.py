@@ -1,7 +1,5 @@
 """Does what an operator would: drops history, and makes a full store writable again.
 
-Only a lone embedded store drops history before it is full.
-
 It is idle, or in a round. A round begins when history_policy.py asks for a compaction, or when a write is held because it
 does not fit (member/parts/proposals.py). It measures the store and takes the first step that applies, until none does:
 
@@ -9,13 +7,14 @@ does not fit (member/parts/proposals.py). It measures the store and takes the fi
     2. wait for a compaction that is in progress       5. refuse the write
     3. compact
 
-A member of a cluster compacts only for a held write, or for its own alarm, which blocks the writes of all members. It
-proposes that itself, even as a follower, because only it knows the write and the size of its own store.
+History is dropped *early*, before the store is full, so that writes rarely wait. A member of a cluster also compacts for
+its own alarm, which blocks the writes of all members. It proposes each compaction itself, even as a follower, because only
+it knows the write and the size of its own store.
 """
 
 from __future__ import annotations
 
-from math import ceil
+from math import ceil, inf
 from typing import Final
 
 from trimaran.api.errors import ApiError, Compacted
@@ -29,7 +28,7 @@ from trimaran.runtime.storage.stores import Stores, StoreWork
 from trimaran.state.entry import Kind
 from trimaran_server.upkeep import space_alarm
 from trimaran_server.upkeep.auto_compaction import awaits_watches, compact
-from trimaran_server.upkeep.history_policy import Stage, history_to_keep, needs_warning
+from trimaran_server.upkeep.history_policy import Stage, history_to_keep, history_to_keep_early, needs_warning
 from trimaran_server.upkeep.history_stage import StageFile
 from trimaran_server.upkeep.space_usage import (
     RETENTION_ADVICE,
@@ -42,6 +41,11 @@ from trimaran_server.upkeep.space_usage import (
 
 #: A defragmentation rewrites the whole store, so compactions must have removed this share of its records before.
 _DEFRAGMENT_SHARE: Final = 1 / 16
+#: History is dropped early once it fills this share of its room. A follower begins later, so that usually only one proposes.
+_EARLY_AS_LEADER: Final = 0.9
+_EARLY_AS_FOLLOWER: Final = 0.95
+#: From this share of the quota on, compactions hurry. It is lower, so that all members do when one drops history early.
+_NEARLY_FULL: Final = 0.8
 _RETRY_S: Final = 10.0
 #: After a takeover, a quiet watch has to read at most this much of the history.
 _POSITIONS_S: Final = 1.0
@@ -66,6 +70,8 @@ class SpaceKeeper:
         self._packed_at = 0
         #: The last compaction that was at the current revision, and the size of the tombstones that it had to keep.
         self._pinned_revision = self._pinned_bytes = 0
+        #: The least that was in use since the start, or since this member last proposed a compaction.
+        self._least_used_bytes = inf
 
     def start(self) -> None:
         member = self._member
@@ -96,7 +102,6 @@ class SpaceKeeper:
 
     @property
     def _stage(self) -> Stage:
-        """INHERITED drops history only for a write that does not fit."""
         return self._file.stage if self._has_own_limits else Stage.INHERITED
 
     @property
@@ -111,10 +116,17 @@ class SpaceKeeper:
     def check(self) -> None:
         member = self._member
         self._warn()
-        is_due = member.is_current if member.is_alone else self._blocks_others
+        self._observe_size()
+        is_due = member.is_current if member.is_alone else self._blocks_others or self._early_revision() > 0
         is_ready = is_due and self._may_act and member.timers.now >= self._retry_at
         if is_ready and (self._is_compacting or self._revision_due() or self._is_defragmentation_due):
             self.make_space()
+
+    def _observe_size(self) -> None:
+        member = self._member
+        self._least_used_bytes = min(self._least_used_bytes, member.used_bytes)
+        is_over = 0 < _NEARLY_FULL * member.config.quota_bytes <= member.used_bytes
+        member.store.is_nearly_full = is_over or member.proposals.held_bytes > 0
 
     def when_idle(self, resume: Resume) -> None:
         self._warn()
@@ -175,6 +187,7 @@ class SpaceKeeper:
             raise ApiError(f"the store cannot be measured: {error}")
         if not self._may_act:
             return False
+        self._observe_size()
         self._measured_revision = finished_revision
         if self._pinned_revision != finished_revision == member.store.revision:
             self._pinned_revision, self._pinned_bytes = finished_revision, tombstone_bytes(member)
@@ -252,7 +265,7 @@ class SpaceKeeper:
         """The revision to compact at; 0 for none."""
         member, store, stage, write_bytes = self._member, self._member.store, self._stage, self._wanted_bytes
         if stage is Stage.INHERITED and not write_bytes:
-            return 0
+            return self._early_revision()
         usage, compacted = usage_of(member), max(0, store.compact_revision)
         if usage.blocks(write_bytes) and self._retained_revision > compacted:
             return self._retained_revision  # the regular check may be five minutes away
@@ -263,9 +276,37 @@ class SpaceKeeper:
             revision = store.revision  # the estimate omits the tombstones at the last compaction's revision
         return revision if revision > compacted else 0
 
+    def _early_revision(self) -> int:
+        """The revision to compact at although all writes fit; 0 for none."""
+        member, store = self._member, self._member.store
+        if not self._may_drop_early:
+            return 0
+        usage = usage_of(member)
+        kept = history_to_keep_early(usage, _EARLY_AS_LEADER if member.is_leader else _EARLY_AS_FOLLOWER)
+        if kept is None:
+            return 0
+        compacted = max(0, store.compact_revision)
+        revision = max(revision_keeping(member, usage, kept), self._retained_revision)
+        return revision if revision > compacted else 0
+
+    @property
+    def _may_drop_early(self) -> bool:
+        member, quota_bytes = self._member, self._member.config.quota_bytes
+        if not (member.config.compacts_when_full and member.store.is_nearly_full and quota_bytes > 0):
+            return False
+        # During a compaction, the store still has records that the estimate of the history has forgotten.
+        if member.machine.compacting or not member.has_leader:
+            return False
+        # A learner takes no writes, so its quota must not cost the cluster any history.
+        if all(voter.id != member.id for voter in member.machine.members.voters()):
+            return False
+        # Removing records may free no pages. Then only further writes may cost more history: half of what was free.
+        return member.used_bytes > (self._least_used_bytes + quota_bytes) / 2
+
     def _compact(self, revision: int) -> Steps:
         member = self._member
         self._warn()
+        self._least_used_bytes = member.used_bytes
         if member.is_alone:
             member.store.compacts_urgently = True
             member.store.unhashed_revision = revision  # there is no other member to compare the hash with

@@ -38,7 +38,7 @@ class SharedSettings:
 
     #: A Watch stream ends after this time, so that its client presents new credentials; 0 for never.
     stream_max_age_s: float = 0.0
-    #: It drops history for a write that does not fit, unless it `keeps_history`.
+    #: It drops history to stay within its quota, unless it `keeps_history`.
     auto_compact_when_full: bool = True
     #: It votes, but hands the leadership on.
     tiebreaker: bool = False

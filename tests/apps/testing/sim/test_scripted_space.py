@@ -118,3 +118,53 @@ def test_snapshot_keeps_an_alarm_manual_unless_it_has_ended(is_disarmed):
         cluster.heal()
         cluster.run_until(lambda: follower.member.machine is not machine)
         assert space_alarm.is_automatic(follower.member) == is_disarmed
+
+
+def rewrite_until_compacted(cluster, through, compactions):
+    """Slowly enough for the background. Returns the shares of the quota that were in use after each write."""
+    shares, compacted = [], set()
+    while len(compacted) <= compactions:
+        assert len(shares) < 1_000
+        cluster.put(b"key", (b"%r" % cluster.now_s).ljust(QUOTA_BYTES // 100), through)
+        shares.append(through.member.used_bytes / QUOTA_BYTES)
+        cluster.run(0.2)
+        compacted.add(through.member.store.compact_revision)
+    return shares
+
+
+@either_order
+@pytest.mark.parametrize("is_leader", [False, True])
+def test_history_is_dropped_before_a_write_has_to_wait_and_most_of_it_stays(order, is_leader):
+    with scripted(order=order, weather=SMALL) as cluster:
+        through = cluster.leader() if is_leader else cluster.followers()[0]
+        shares = rewrite_until_compacted(cluster, through, 3)
+        assert 0.88 < max(shares) < 0.95
+        assert min(shares[shares.index(max(shares)) :]) > 0.65
+        cluster.check_converged()
+        assert not any(host.member.store.hashes for host in cluster.hosts), "a hash would delay the space"
+        assert sum(len(cluster.events(host, "history_dropped")) for host in cluster.hosts) == 3
+
+
+def test_follower_with_a_smaller_quota_drops_history_early_but_a_learner_never():
+    with scripted(weather=replace(SMALL, quota_bytes=10 * QUOTA_BYTES)) as cluster:
+        leader, follower = cluster.leader(), cluster.followers()[0]
+        cluster.run(10)  # a member can be added only after its peers have been connected for a while
+        cluster.start(cluster.add_member(learner=True, quota_backend_bytes=QUOTA_BYTES // 2))
+        cluster.stop(follower)
+        cluster.configure(follower, quota_backend_bytes=QUOTA_BYTES)
+        cluster.start(follower)
+        assert 0.9 < max(rewrite_until_compacted(cluster, follower, 1)) < 0.99
+        assert not cluster.events(leader, "history_dropped")
+
+
+def test_store_that_is_nearly_full_of_current_keys_keeps_its_history_while_writes_fit():
+    with scripted(weather=SMALL) as cluster:
+        leader = cluster.leader()
+        while leader.member.used_bytes < 0.95 * QUOTA_BYTES:
+            cluster.put(b"live/%r" % cluster.now_s, bytes(QUOTA_BYTES // 200), leader)
+            cluster.run(0.2)
+        while leader.member.used_bytes < 0.99 * QUOTA_BYTES:
+            cluster.put(b"key", (b"%r" % cluster.now_s).ljust(QUOTA_BYTES // 500), leader)
+            cluster.run(0.2)
+        cluster.run(60)
+        assert leader.member.store.compact_revision < 0

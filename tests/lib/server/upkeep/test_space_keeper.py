@@ -11,11 +11,12 @@ import trio
 import trimaran
 from tests.servers import free_port
 from trimaran import errors
+from trimaran.hooks.storage import StoreSize
 from trimaran.runtime.base.waiting import wait_for
 from trimaran_host.embedded.trio_node import client_of, make_config
 from trimaran_server import node as server
 from trimaran_server.lifecycle import open_node as open_server
-from trimaran_server.upkeep import history_policy, history_stage
+from trimaran_server.upkeep import history_policy, history_stage, space_keeper
 from trimaran_server.upkeep.space_usage import droppable_bytes
 from trimaran_settings.protections import RETENTION
 from trimaran_settings.record import forget
@@ -154,7 +155,7 @@ async def test_directory_without_its_own_stage_drops_history_only_for_a_write(op
 
 
 @pytest.mark.parametrize("retention", [None, "24h", "1h", "0"])
-async def test_server_drops_history_only_for_a_write_that_does_not_fit(tmp_path, retention):
+async def test_server_drops_history_only_when_it_is_nearly_full(tmp_path, retention):
     settings = {"auto_compaction_retention": retention}
     async with open_server(make_config({"data_dir": tmp_path, "quota_backend_bytes": QUOTA, **settings})) as node:
         with client_of(node) as client:
@@ -306,7 +307,7 @@ async def test_alarm_stays_if_the_setting_says_so(opened):
             await client.put("k", b"v")
 
 
-async def test_member_with_a_learner_drops_history_only_for_a_write_that_does_not_fit(opened, caplog):
+async def test_member_with_a_learner_drops_history_only_when_it_is_nearly_full(opened, caplog):
     async with opened(listen_peer_urls=f"http://127.0.0.1:{free_port()}") as client:
         await client.cluster.add([f"http://127.0.0.1:{free_port()}"], learner=True)
         await write_versions(client, 1_200)
@@ -343,3 +344,23 @@ async def test_values_that_were_never_read_do_not_count_as_droppable_history(ope
     async with opened(**settings) as client:
         member = await idle(client)
         assert share[0] < droppable_bytes(member) / member.used_bytes < share[1]
+
+
+@pytest.mark.parametrize("is_early", [False, True])
+async def test_full_store_keeps_most_of_a_history_of_small_values(opened, monkeypatch, is_early):
+    if not is_early:
+        monkeypatch.setattr(space_keeper, "history_to_keep_early", lambda *_: None)
+    async with opened(auto_compaction_retention="24h", quota_backend_bytes=QUOTA // 2) as client:
+        while (member := await idle(client)).store.compact_revision < 0:
+            await write_versions(client, 100)
+        assert 0.1 < member.store.compact_revision / member.store.revision < 0.35
+
+
+async def test_compaction_that_frees_nothing_is_not_repeated_without_writes(opened, monkeypatch):
+    async with opened(auto_compaction_retention="24h") as client:
+        while (member := await idle(client)).used_bytes < 0.85 * QUOTA:
+            await client.put("k", VALUE)
+        monkeypatch.setattr(client.node.replica.stores.state, "size", lambda: StoreSize(QUOTA, QUOTA * 92 // 100))
+        compacted = (await idle(client)).store.compact_revision
+        assert 0 < compacted < member.store.revision / 3
+        assert (await idle(client)).store.compact_revision == compacted
