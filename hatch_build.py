@@ -141,6 +141,7 @@ HOT = (
     "trimaran/api/range.py",
     "trimaran/api/transaction.py",
     "trimaran/state/times.py",
+    "trimaran/state/token_base.py",
     "trimaran/state/txn.py",
     "trimaran_audit/records.py",
     "trimaran_diagnostics/counting.py",

@@ -1,4 +1,4 @@
-"""An invented next cluster version. This build serves at only one, so tests of upgrades and downgrades need another."""
+"""An invented next cluster version. A release may serve at only one, so tests of upgrades and downgrades bring their own."""
 
 from trimaran.state.version import VERSIONS
 

@@ -22,6 +22,7 @@ from typing import Any, NamedTuple, TypeVar, Unpack
 
 import anyio
 import anyio.to_thread
+import trio
 
 from trimaran.api import errors
 from trimaran.failures import failures_of
@@ -39,7 +40,7 @@ from trimaran_client.watching import Watch
 from trimaran_host.embedded.trio_node import NodeSettings, make_config
 from trimaran_tools.catch_up import CatchUpDirectory, CatchUpError, Change
 from trimaran_tools.new_directory import NewDirectory
-from trimaran_tools.restore import run_restore
+from trimaran_tools.restore import restore_state, snapshot_source
 
 T = TypeVar("T")
 #: For each lease: (granted, remaining) seconds.
@@ -196,7 +197,8 @@ class _Migration:
         with anyio.CancelScope(
             shield=True
         ):  # otherwise a thread could still write into a directory that is being deleted
-            await _in_thread(partial(run_restore, saved, config, plugins=self._plugins, keys=key))
+            source = snapshot_source(saved, key)._replace(loses_nothing=True)
+            await _in_thread(trio.run, partial(restore_state, source, config, plugins=self._plugins))
         await _in_thread(saved.unlink)
 
     async def _follow(self, directory: CatchUpDirectory, stopping: WriteFreeze, users: object) -> _Settled:

@@ -60,6 +60,7 @@ def _declarations(files: FileDescriptorSet) -> Iterator[str]:
 BEYOND_ETCD = {
     "message etcdserverpb.LearnerPolicy",
     "field etcdserverpb.Member.learnerPolicy 1001 etcdserverpb.LearnerPolicy",
+    "field etcdserverpb.ResponseHeader.token_base 1001 int64",
     "field etcdserverpb.Member.published 1002 bool",
     "field etcdserverpb.Member.incarnation 1003 uint64",
     "field etcdserverpb.LeaseCheckpoint.deadline 1000 bytes",

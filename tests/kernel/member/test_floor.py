@@ -33,7 +33,7 @@ def log_downgrade(cluster, target, *, is_stepped):
     """Write the entries of a pending downgrade, as the log of release 0.8 may have them."""
     cluster.leader.member.propose(Kind.DOWNGRADE, encode_version(target), lambda _: None)
     if is_stepped:
-        cluster.leader.member.propose(Kind.CLUSTER_VERSION, Step(FLOOR, target).encode(), lambda _: None)
+        cluster.leader.member.propose(Kind.CLUSTER_VERSION, Step(VERSIONS[-1], target).encode(), lambda _: None)
     cluster.settle()
 
 
@@ -62,7 +62,7 @@ def test_pending_downgrade_below_the_floor_is_never_carried_out():
     log_downgrade(cluster, VERSIONS[0], is_stepped=False)
     start_keepers(cluster)
     cluster.run(5.0)
-    assert states(cluster) == {(FLOOR, None)}
+    assert states(cluster) == {(VERSIONS[-1], None)}
     assert cluster.leader.member.machine.lessor.get(1).generation == generation != 0
 
 
@@ -122,10 +122,10 @@ def test_cluster_is_raised_whatever_the_size_limit_of_requests():
     plain = PlainMember(config=MemberConfig(max_request_bytes=1), newest=False)
     VersionKeeper(plain.member).start()
     plain.run(1.0)
-    assert plain.member.machine.version.current == FLOOR
+    assert plain.member.machine.version.current == VERSIONS[-1]
 
 
-@pytest.mark.parametrize("target", ["3.7", *map(str, BELOW)])
+@pytest.mark.parametrize("target", ["3.6", *map(str, BELOW)])
 @pytest.mark.parametrize("action", [pb.DowngradeRequest.VALIDATE, pb.DowngradeRequest.ENABLE])
 def test_downgrade_below_the_floor_is_refused(action, target):
     status = PlainMember().fails(

@@ -22,6 +22,7 @@ from trimaran.runtime.storage.stores import open_stores
 from trimaran.state.cluster_version import Step
 from trimaran.state.machine import Machine
 from trimaran.state.membership import ChangeKind, MemberChange, MemberInfo, Membership
+from trimaran.state.token_base import encode_renewal
 from trimaran.state.version import FLOOR, VERSIONS, Version
 from trimaran_memory.state import MemoryState
 
@@ -248,18 +249,19 @@ def test_forced_member_tells_the_others_to_keep_their_data_at_any_version(versio
     machine = _one_of_three(version)
     if is_downgrading:
         machine.version.target = VERSIONS[0]
-    forced = alone(Mock(), LogContents(HardState(), 0, 0, []), machine, 1)
+    forced = alone(Mock(), LogContents(HardState(), 0, 0, []), machine, 1, (), encode_renewal(1e9, is_forced=True))
     for entry in forced.entries[:-2]:  # all but the two removals
-        assert not machine.members.was_forced_out(2) or machine.version.current == FLOOR, "a ban precedes its version"
+        assert not machine.members.was_forced_out(2) or machine.version.current >= FLOOR, "a ban precedes its version"
         assert machine.apply(entry.index, entry.term, entry.data).error is None
-    assert machine.version.current == FLOOR
+    assert machine.version.current == VERSIONS[-1]
+    assert machine.token_base.value > 0
     assert [machine.members.was_forced_out(each.id) for each in THREE] == [False, True, True]
 
 
 @pytest.mark.parametrize("is_committed", [False, True])
 def test_removal_that_only_forcing_commits_counts_as_forced(is_committed) -> None:
     """Under a later leader, that member may have stayed, and acknowledged writes."""
-    machine = _one_of_three(FLOOR)
+    machine = _one_of_three(VERSIONS[-1])
     removal = Entry(1, 1, EntryKind.CONFIG, change(ConfChangeKind.REMOVE, MemberChange(ChangeKind.REMOVE, 0, THREE[1])))
     forced = alone(Mock(), LogContents(HardState(1, 0, int(is_committed)), 0, 0, [removal]), machine, 1)
     machine.applied_index = 1

@@ -23,6 +23,7 @@ from trimaran.state.lease_condition import LeaseCondition
 from trimaran.state.leases import digest
 from trimaran.state.machine import Machine
 from trimaran.state.membership import ChangeKind, MemberChange, MemberInfo
+from trimaran.state.token_base import encode_renewal
 from trimaran.state.version import VERSIONS
 from trimaran_memory.state import MemoryState
 from trimaran_sqlite import trimaran_storage
@@ -112,6 +113,7 @@ def some_upkeep(chance: random.Random, index: int, put: pb.PutRequest) -> list[t
         (Kind.INCARNATION, pb.Member(ID=member, incarnation=index).SerializeToString()),
         (Kind.BAN, pb.BanRequest(name="arrived", lift=put.prev_kv).SerializeToString()),
         (Kind.COMPARE, b""),
+        (Kind.TOKEN_BASE, encode_renewal(index, is_forced=put.prev_kv)),
     ]
 
 

@@ -13,6 +13,7 @@ from tests.plugins.order.server import Postgres
 from tests.servers import Server, child_environment, running, trimaran
 from tests.system.cluster.client import Client
 from tests.system.cluster.harness import wait_for
+from trimaran import connect_blocking
 
 pytestmark = [pytest.mark.long, pytest.mark.cluster]
 
@@ -79,6 +80,8 @@ def test_a_snapshot_is_restored_into_a_new_schema_only(postgres: Postgres, tmp_p
     )
     with running(trimaran(tmp_path / "another", *order(postgres, "another"))) as another:
         assert state(another, revision) == before
+        with connect_blocking(another.url) as client, client.lock("lock") as lock:
+            assert lock.fencing_token > 1 << 50
     with pytest.raises(AssertionError, match="a cluster already exists there: choose another location"):
         command("snapshot", "restore", file, *order(postgres, "one"))
     with pytest.raises(AssertionError, match="does not use a data directory: remove --data-dir"):

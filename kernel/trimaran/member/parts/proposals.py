@@ -28,6 +28,7 @@ from trimaran.state.auth import MEMBER, Who
 from trimaran.state.entry import SINCE, Kind, encode_entry
 from trimaran.state.machine import ApplyResult
 from trimaran.state.times import SKEW_MAX_S
+from trimaran.state.token_base import encode_renewal
 from trimaran.state.version import FLOOR
 
 #: Proposals that may wait concurrently. Further ones get "too many requests", as in etcd when it is 5,000 entries
@@ -305,6 +306,10 @@ class Proposals:
         self, kind: Kind, body: bytes, done: Done, who: Who, added_bytes: int, cost: int, window: _Window
     ) -> None:
         member, size = self._member, len(body)
+        if cost and member.machine.token_base.is_due:
+            # A client's first write after a restore. Its own time has only seconds, and two restores may be closer.
+            renewal = encode_renewal(member.host.unix_time())
+            self._propose(Kind.TOKEN_BASE, renewal, _ignore, MEMBER, 0, 0, self._small)
         request_id = self._serial = self._serial + 1
         self.pending[request_id] = (member.deadline(), size, added_bytes, cost, window, done)
         self.pending_bytes += size
@@ -524,3 +529,7 @@ class Proposals:
         for request_id, (_, _, _, _, _, done) in pending.items():
             self._expect_late(request_id, done)
             done(ApplyResult(self._member.store.revision, b"", error))
+
+
+def _ignore(_: ApplyResult) -> None:
+    """If the entry fails, the state machine takes the time of the next write."""

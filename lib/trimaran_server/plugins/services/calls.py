@@ -209,10 +209,7 @@ class HandlerCall:
         return Explanation(verdict.allowed, verdict.plugin, verdict.reason)
 
     def header(self, revision: int) -> ResponseHeader:
-        member = self._member
-        return ResponseHeader(
-            cluster_id=member.cluster_id, member_id=member.id, revision=revision, raft_term=member.order.term
-        )
+        return WatchResponse.FromString(self._member.header(revision)).header
 
     def request(self, message: Message) -> Waiting[Any]:
         return self._tracked("request", self._request(message))

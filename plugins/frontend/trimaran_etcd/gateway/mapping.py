@@ -385,11 +385,15 @@ def form_of(message: type[Message]) -> Form:
 
 
 def _api_forms() -> dict[str, Form]:
-    forms: dict[str, Form] = {}
+    own: dict[str, Form] = {}
+    etcds: dict[str, Form] = {}
     for file in FILE_SET.file:
+        forms = own if file.package == "trimaran" else etcds
         for message in file.message_type if file.package != _NOT_ROUTED else ():
             _make_form(getattr(messages, message.name).DESCRIPTOR, forms)
-    return forms
+    # A client of etcd that rejects unknown fields would work until the store's first restore.
+    del etcds["etcdserverpb.ResponseHeader"].writers[messages.ResponseHeader.TOKEN_BASE_FIELD_NUMBER]
+    return own | etcds
 
 
 #: gRPC's own health service has no route.

@@ -1,5 +1,6 @@
 // Locks and jobs: locks and elections, periodic jobs, queues and dead letters. It scans only on request, and never polls.
 
+import { PERMISSION_DENIED, call } from "./api.js";
 import { asText, shown, typed, untyped } from "./bytes.js";
 import { clockTime, count, counted, h, leaseId, row, table } from "./dom.js";
 import { guarded } from "./problem.js";
@@ -36,7 +37,7 @@ export function recipes(place, { signal, show, home, given: { prefix = home } })
   guarded(results, "Scan of this prefix", async () => {
     const found = new RecipeScan(signal);
     await found.read(prefix);
-    results.replaceChildren(summary(found), ...await tables(found));
+    results.replaceChildren(summary(found), ...await tables(found, await tokenBase(signal)));
   });
 }
 
@@ -46,14 +47,26 @@ function summary({ scanned, revision, stoppedAt }) {
     stoppedAt && [" The keys after ", named(stoppedAt), " were not read: enter a longer prefix, or use trimaran list."]);
 }
 
-function tables(found) {
+/** A fencing token is this plus its key's create revision. Only trimaran's own calls report it. Null if they are denied. */
+async function tokenBase(signal) {
+  try {
+    const { header } = await call("history/times", {}, { signal });
+    return BigInt(header.token_base ?? 0);
+  } catch (error) {
+    if (error.code === PERMISSION_DENIED) return null;
+    throw error;
+  }
+}
+
+function tables(found, base) {
+  const tokenCell = (revision) => ({ number: base === null ? "" : String(base + BigInt(revision)) });
   return Promise.all([
     section("Locks and elections", ["Name", "Role", "Label", "Lease", ...numbers("Token")], found.claims,
       async ({ key, name, place, lease, token }) => [status(place === 1 && token === (await found.holder(name)).token ? "holder" : "waiter"),
-        line(await found.value(key)), leaseId(lease), { number: token }]),
+        line(await found.value(key)), leaseId(lease), tokenCell(token)]),
     blockers(found),
     section("Semaphores and read-write locks, whose oldest entries hold them", ["Name", ...numbers("Place"), "Lease", ...numbers("Token")],
-      found.permits, ({ place, lease, token }) => [{ number: place }, leaseId(lease), { number: token }]),
+      found.permits, ({ place, lease, token }) => [{ number: place }, leaseId(lease), tokenCell(token)]),
     section("Periodic jobs", ["Name", "State", "Started", "Ended", "Next", "Label", "Error"], found.periodic,
       async ({ key }) => runCells(await found.value(key), (await found.holder(key)).token)),
     section("Queues", ["Name", "Kind", ...numbers("Depth", "Taken", "Dead")], found.queues, ({ name, kind, depth, taken, dead }) =>

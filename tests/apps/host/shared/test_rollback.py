@@ -4,7 +4,7 @@ import pytest
 import trio
 
 import trimaran
-from tests.next_version import NEXT, OWN, run_next_build
+from trimaran.state.version import VERSIONS, Version
 from trimaran_host import rollback
 from trimaran_host.shared.releases import CLUSTER_VERSIONS
 from trimaran_host.shared.run_directory import RunDirectory
@@ -12,6 +12,8 @@ from trimaran_host.shared.terms import Terms
 
 NEWER = Terms(trimaran.__version__, {})
 OLDER = Terms(max(CLUSTER_VERSIONS), {})
+NEWER_VERSION = VERSIONS[-1]
+OLDER_VERSION = Version(*CLUSTER_VERSIONS[OLDER.version])
 
 
 @pytest.mark.long
@@ -23,17 +25,16 @@ def test_rollback_is_cancelled_while_a_newer_process_has_joined(tmp_path, monkey
     async def main():
         async with trimaran.open_node(data_dir=tmp_path) as client, trio.open_nursery() as nursery:
             member = client.node.member
-            run_next_build(member)
-            await reach(member, NEXT)
+            await reach(member, NEWER_VERSION)
             # The lock keeps the host from completing the rollback.
             with run.try_lock(run.join_lock):
                 nursery.start_soon(rollback.wait_for_rollback, run, client.node, NEWER)
-                await reach(member, OWN)
+                await reach(member, OLDER_VERSION)
                 newer_client = run.add_client(NEWER.digest)
             with newer_client:
-                await reach(member, NEXT)
+                await reach(member, NEWER_VERSION)
                 assert run.read_terms() == NEWER
-        assert (member.storage_version, run.read_terms()) == (OWN, OLDER)
+        assert (member.storage_version, run.read_terms()) == (OLDER_VERSION, OLDER)
 
     monkeypatch.setattr(rollback, "_CLIENTS_POLL_S", 0.02)
     (run := RunDirectory(tmp_path)).create()

@@ -105,3 +105,29 @@ def test_flag_is_refused_without_data():
         cluster.wipe(host := cluster.followers()[0])
         assert "has no data" in refusal(cluster, host)
         assert len(cluster.members(cluster.leader())) == 3
+
+
+async def token(program):
+    async with program.client.lock("lock") as lock:
+        return lock.fencing_token
+
+
+def test_tokens_leap_once_and_every_later_member_has_the_new_base():
+    with scripted() as cluster:
+        before = cluster.run_program(token)
+        survivor, *lost = cluster.hosts
+        cluster.check_converged()
+        cluster.crash(*cluster.hosts)
+        for host in lost:
+            cluster.world.leave(host)
+        cluster.configure(survivor, force_new_cluster=True)
+        cluster.start(survivor)
+        forced = cluster.run_program(token)
+        assert forced > before + 1_000_000_000
+
+        cluster.crash(survivor)
+        cluster.start(survivor)  # the flag is still there
+        cluster.start(added := cluster.add_member(learner=True))
+        assert forced < cluster.run_program(token) < forced + 10
+        cluster.check_converged()
+        assert added.member.machine.token_base.value == survivor.member.machine.token_base.value

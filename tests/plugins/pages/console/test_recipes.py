@@ -52,6 +52,19 @@ def test_the_console_agrees_with_the_command_line(member, open_page):
     assert_agree(scan(page, "damaged/"), member, "damaged/")
 
 
+def test_the_console_agrees_with_the_command_line_after_a_forced_recovery(tmp_path, open_page):
+    with running(trimaran(tmp_path)):
+        pass
+    with (
+        running(trimaran(tmp_path, "--force-new-cluster")) as server,
+        connect_blocking(server.url) as client,
+        client.lock("lock") as lock,
+    ):
+        shown = tables(open_page(server.url, "recipes"))
+        assert shown["Locks and elections"][0][-1] == str(lock.fencing_token)
+        assert lock.fencing_token > 1 << 50
+
+
 def test_users_text_stays_text_and_fits_a_phone(member, open_page):
     page = open_page(member.url, "recipes?prefix=odd/", width=360)
     shown = tables(page)
