@@ -5,10 +5,9 @@ Uses only the standard library, because hatch_build.py runs it too.
 
 from __future__ import annotations
 
+from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
-
-from trimaran.file_status import exists, seems
 
 
 class Build(NamedTuple):
@@ -34,15 +33,14 @@ def running_build() -> Build:
 def source_commit() -> str:
     """The abbreviated commit, with "-dirty" if files were modified; "unknown" without a record or a git checkout."""
     package = Path(__file__).resolve().parent
-    if seems(exists, record := package / "commit.txt"):
-        return record.read_text(encoding="utf-8").strip()
+    with suppress(FileNotFoundError):
+        return (package / "commit.txt").read_text(encoding="utf-8").strip()
     root = package.parent.parent
-    if not seems(exists, root / ".git"):  # git would find an unrelated repository further up
-        return "unknown"
     import subprocess
 
     command = ["git", "describe", "--always", "--dirty", "--abbrev=7", "--exclude=*"]
     try:
+        (root / ".git").stat()  # without it, git would find an unrelated repository further up
         return subprocess.run(command, cwd=root, capture_output=True, text=True, check=True).stdout.strip()  # noqa: S603
     except (OSError, subprocess.CalledProcessError):
         return "unknown"
