@@ -5,8 +5,8 @@ not all input was handled, and the owner must call `proceed` later.
 
 Invariants
 * One request at a time. Further input waits; above BACKLOG_BYTES_MAX nothing more is read (`full`).
-* A turn handles EVENTS_PER_TURN events (a head, a part of a body, or its end), however small a client makes them. Parts
-  with hardly any data have a limit, like HTTP/2's control frames.
+* A turn handles EVENTS_PER_TURN events (a head, a part of a body, or its end), however small a client makes them.
+  The reader joins small chunks into parts, and limits the work for each part.
 * The body of a request is limited by its exchange. Incomplete requests and unread output count in the limits for all
   connections (`h2/shared_limits.py`).
 Source: RFC 9112; Go net/http server.go (a closed connection ends its call; 413 closes).
@@ -23,7 +23,6 @@ from trimaran_etcd.gateway.exchange import JSON, TEXT, Exchange, Fields, FixedRe
 from trimaran_etcd.gateway.statuses import reason
 from trimaran_etcd.http1_reader import Head, InvalidRequest, RequestReader
 from trimaran_etcd.http1_writer import CHUNKED, CLOSE, CONTINUE, LAST_CHUNK, chunk, response_head
-from trimaran_h2.budget import Budget
 
 if TYPE_CHECKING:
     from trimaran_etcd.gateway.site import Site
@@ -34,10 +33,6 @@ EVENTS_PER_TURN: Final = 32
 BACKLOG_BYTES_MAX: Final = 64 * 1024
 #: Output that may wait for a client that reads slowly. Above this, a stream must wait.
 OUT_HIGH_BYTES: Final = 256 * 1024
-#: Smaller chunks cost more than they carry, so a client may send only a limited number per burst and per second.
-SMALL_CHUNK_BYTES: Final = 512
-SMALL_CHUNKS_BURST: Final = 1000
-SMALL_CHUNKS_PER_S: Final = 100.0
 TOO_MANY: Final = RequestTooManyRequests()
 
 #: The states of a connection: without a request, before the response to one, within that response, and after the last.
@@ -55,7 +50,6 @@ class Http1Connection:
         site: Site,
         usage: SharedUsage,
         on_output: Callable[[], None],
-        now: float,
         peer: str = "",
         common_name: str = "",
     ) -> None:
@@ -63,7 +57,6 @@ class Http1Connection:
         self._site = site
         self._usage = usage
         self._on_output = on_output
-        self._now = now
         self._peer = peer
         self._common_name = common_name
         self._reader = RequestReader()
@@ -73,7 +66,6 @@ class Http1Connection:
         #: Whether the exchange has yet to learn that its body is complete.
         self._is_end_due = False
         self._is_last = False
-        self._budget = Budget(SMALL_CHUNKS_BURST, SMALL_CHUNKS_PER_S, now)
         self._exchange: Exchange | None = None
         self._received = 0  # bytes of the current body
         self._held = 0
@@ -101,7 +93,7 @@ class Http1Connection:
 
     def proceed(self, now: float) -> None:
         """Handle waiting input, for one turn."""
-        self._now = self._usage.now = now
+        self._usage.now = now
         self.more = False
         try:
             for _ in range(EVENTS_PER_TURN):
@@ -261,10 +253,6 @@ class Http1Connection:
             self._put(CONTINUE)
 
     def _take(self, data: bytes) -> None:
-        # The last part is free: otherwise the budget would limit the number of small requests.
-        if len(data) < SMALL_CHUNK_BYTES and self._reader.has_body and not self._budget.take(self._now):
-            self._refuse(429)
-            return
         exchange = self._exchange
         if exchange is None:
             return

@@ -10,14 +10,15 @@ from __future__ import annotations
 
 import re
 from collections import deque
+from collections.abc import Callable
 from typing import Final
 
 from httptools import HttpParserError, HttpParserUpgrade, HttpRequestParser
 
 #: The same as for a header block of HTTP/2, so that both accept the same long tokens.
 HEAD_BYTES_MAX: Final = 32 * 1024
-#: Chunks that may be waiting in the reader. Only very small ones can be that many.
-CHUNKS_MAX: Final = 1000
+#: How much of a chunked body is parsed at a time. That limits the work for one part, however small the chunks are.
+PARSED_BYTES_MAX: Final = 4 * 1024
 _LENGTH_DIGITS_MAX: Final = 20
 
 #: Scripts often end their lines without a carriage return. As in Go, that is allowed in the head, but not in chunks.
@@ -94,12 +95,16 @@ class _Chunks:
         self.waiting: deque[bytes] = deque()
         self.waiting_bytes = 0
         self.has_ended = False
+        self._parsed: list[bytes] = []
+        # Called by httptools for each chunk. A method of this class would cost several times as much.
+        self.on_body: Callable[[bytes], None] = self._parsed.append
 
-    def on_body(self, data: bytes) -> None:
-        self.waiting.append(data)
-        self.waiting_bytes += len(data)
-        if len(self.waiting) > CHUNKS_MAX:
-            raise InvalidRequest(429)
+    def join(self) -> None:
+        """Make one part of the chunks that were parsed since the last call."""
+        if data := b"".join(self._parsed):
+            self.waiting.append(data)
+            self.waiting_bytes += len(data)
+        self._parsed.clear()
 
     def on_message_complete(self) -> None:
         self.has_ended = True
@@ -181,7 +186,8 @@ class RequestReader:
         try:
             self._chunk_parser.feed_data(data)
         except (HttpParserError, HttpParserUpgrade) as error:
-            raise InvalidRequest(429 if len(chunks.waiting) > CHUNKS_MAX else 400) from error
+            raise InvalidRequest(400) from error
+        chunks.join()
         is_data = chunks.waiting_bytes > before or chunks.has_ended
         self._framing_bytes = 0 if is_data else self._framing_bytes + len(data)
         if self._framing_bytes > HEAD_BYTES_MAX:
@@ -192,8 +198,8 @@ class RequestReader:
         buffer = self._buffer
         if buffer.startswith((b"\n", b"\r\n")):
             return buffer.index(b"\n") + 1
-        at = buffer.find(b"\n\r\n")
-        return len(buffer) if at < 0 else at + 3
+        at = buffer.find(b"\n\r\n", 0, PARSED_BYTES_MAX)
+        return PARSED_BYTES_MAX if at < 0 else at + 3
 
     def _take(self, size: int) -> bytes:
         size = min(size, len(self._buffer))

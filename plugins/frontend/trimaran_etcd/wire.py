@@ -450,7 +450,6 @@ class ClientWire:
                 self._site,
                 shared.usage,
                 self._on_output,
-                now,
                 self.peer,
                 self._common_name,
             )

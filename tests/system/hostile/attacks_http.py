@@ -64,8 +64,6 @@ def chunks(server: Server) -> Iterator[None]:
         for client in clients:
             client.send(chunked("/v3/watch") + b"1\r\n \r\n" * 20_000)
         yield
-        for client in clients:
-            client.until_closed()
 
 
 @attack("JSON: objects of nothing, on one stream each")

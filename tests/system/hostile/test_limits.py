@@ -134,9 +134,9 @@ ROWS: dict[str, list[float]] = {
     "receiving the body of a JSON request": [OPTIONS.http_body_timeout],
     "an HTTP/1.1 connection without a request": [OPTIONS.http_idle_timeout],
     "HTTP/1.1 requests sent before the last one is complete": [http1.BACKLOG_BYTES_MAX],
-    "chunks smaller than 512 bytes in an HTTP/1.1 body": [http1.SMALL_CHUNKS_BURST, http1.SMALL_CHUNKS_PER_S],
     "HTTP work in one turn of the loop": [
         http1.EVENTS_PER_TURN,
+        http1_reader.PARSED_BYTES_MAX,
         DOCUMENTS_PER_TURN,
         SLICE_BYTES,
     ],

@@ -16,7 +16,7 @@ from trimaran_etcd.deadlines import DeadlineWheel
 from trimaran_etcd.gateway.queue import SliceQueue
 from trimaran_etcd.gateway.site import Site
 from trimaran_etcd.h2.shared_limits import SharedUsage
-from trimaran_etcd.http1 import SMALL_CHUNKS_BURST, Http1Connection
+from trimaran_etcd.http1 import Http1Connection
 from trimaran_etcd.http1_reader import RequestReader
 
 
@@ -24,7 +24,7 @@ def opened(member: EchoMember) -> Http1Connection:
     context = CallContext(
         member.log, member.max_request_bytes, DeadlineWheel(), lambda: 0.0, lambda: None, SliceQueue()
     )
-    return Http1Connection(Site(member, context), SharedUsage(), lambda: None, 0.0)
+    return Http1Connection(Site(member, context), SharedUsage(), lambda: None)
 
 
 def receive(connection: Http1Connection, data: bytes) -> bytes:
@@ -113,10 +113,13 @@ def test_request_may_arrive_in_pieces() -> None:
     assert response.startswith(b"HTTP/1.1 200")
 
 
-def test_one_connection_may_send_any_number_of_small_requests_quickly() -> None:
-    request = b"POST /health HTTP/1.1\r\nhost: x\r\ncontent-length: 2\r\n\r\n{}"
+@pytest.mark.parametrize(
+    "rest", [b"content-length: 2\r\n\r\n{}", b"transfer-encoding: chunked\r\n\r\n1\r\n{\r\n1\r\n}\r\n0\r\n\r\n"]
+)
+def test_one_connection_may_send_any_number_of_small_requests_quickly(rest: bytes) -> None:
+    request = b"POST /health HTTP/1.1\r\nhost: x\r\n" + rest
     connection = opened(EchoMember())
-    statuses = {receive(connection, request)[:12] for _ in range(2 * SMALL_CHUNKS_BURST)}
+    statuses = {receive(connection, request)[:12] for _ in range(2000)}
     assert statuses == {b"HTTP/1.1 405"}
 
 

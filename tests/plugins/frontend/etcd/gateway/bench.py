@@ -39,7 +39,7 @@ class Bench:
         self._asked = False
 
     def connect(self, common_name: str = "") -> Http1Connection:
-        return Http1Connection(self.site, self.usage, lambda: None, self.now, "peer:1", common_name)
+        return Http1Connection(self.site, self.usage, lambda: None, "peer:1", common_name)
 
     def send(self, data: bytes, turns: int = 10_000) -> int:
         """Give bytes to the server, then turns until it has handled them; return the number of turns."""

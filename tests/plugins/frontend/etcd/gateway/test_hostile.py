@@ -16,7 +16,8 @@ from trimaran.api.call import Method
 from trimaran.api.messages import KeyValue, RangeResponse
 from trimaran_etcd.gateway.call import DOCUMENTS_PER_TURN
 from trimaran_etcd.h2.shared_limits import SharedLimits, SharedUsage
-from trimaran_etcd.http1 import BACKLOG_BYTES_MAX, EVENTS_PER_TURN, SMALL_CHUNKS_BURST, Http1Connection
+from trimaran_etcd.http1 import BACKLOG_BYTES_MAX, EVENTS_PER_TURN, Http1Connection
+from trimaran_etcd.http1_reader import PARSED_BYTES_MAX
 
 KIB = 1024
 
@@ -110,22 +111,23 @@ def test_requests_behind_a_pending_one_are_deferred_and_reading_pauses() -> None
     assert len(member.messages) == sent // len(PUT) + 2
 
 
-def test_tiny_chunks_exhaust_the_budget() -> None:
-    """Each small chunk counts as much as one of 16 KiB."""
-    bench = Bench(Store())
-    bench.send(OPEN_STREAM)
-    bench.send(chunk(b" ") * (SMALL_CHUNKS_BURST + 1))
-    assert bench.connection.finished or bench.connection.failed
+@pytest.mark.parametrize("space", [b" ", b"\r\n"])
+def test_body_in_tiny_chunks_is_served_a_turn_at_a_time(space: bytes) -> None:
+    bench = Bench(Store(), methods=("POST",))
+    body = chunk(space) * 50_000 + chunk(b'{"key":"YQ=="}') + chunk(b"")
+    turns = bench.send(b"POST /v3/kv/put HTTP/1.1\r\nhost: x\r\ntransfer-encoding: chunked\r\n\r\n" + body)
+    assert [status for status, _ in bench.answers()] == [200]
+    assert turns >= len(body) // (EVENTS_PER_TURN * PARSED_BYTES_MAX)
+    assert bench.usage.held.total == 0
 
 
-def test_small_chunks_at_a_slow_rate_are_accepted() -> None:
+def test_stream_may_send_any_number_of_small_chunks_quickly() -> None:
     member = Store()
     bench = Bench(member)
     bench.send(OPEN_STREAM)
-    for _ in range(3 * SMALL_CHUNKS_BURST):
-        bench.pass_time(0.02)
+    for _ in range(3000):
         bench.send(chunk(b'{"ID":"1"}'))
-    assert len(member.messages) == 3 * SMALL_CHUNKS_BURST
+    assert len(member.messages) == 3000
     assert not bench.connection.finished
 
 
