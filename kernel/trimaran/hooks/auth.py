@@ -97,7 +97,7 @@ class Tokens(Protocol):
 
     Attributes:
         survives_revisions: whether a token stays valid after changes of users, roles or permissions (`simple`), or its
-            user must get a new one (`jwt`, whose tokens cannot be revoked).
+            user must get a new one (`jwt`, which keeps no record of its tokens).
     """
 
     survives_revisions: bool

@@ -1,14 +1,15 @@
 """Issues and checks tokens. The contents of a token are only used after verifying its signature with a key of this
 member.
 
-Keys do not change while the member runs, so cached results stay correct. These tokens cannot be revoked, because members
-verify them independently. Instead, the kernel refuses tokens with an older auth revision. A restore sets that
-revision back, so a token also has its user's stamp.
+Keys do not change while the member runs, so cached results stay correct. This plugin revokes no token, because members
+verify them independently. Instead, the kernel refuses those that were logged out, or have an older auth revision. A
+restore sets that revision back, so a token also has its user's stamp.
 Source: etcd server/auth/jwt.go (behaviour).
 """
 
 from __future__ import annotations
 
+import secrets
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final
 
@@ -54,6 +55,8 @@ class JwtTokens:
                 "or let clients authenticate with a member that has it"
             )
         payload_claims = dict(claims.write(Bearer(user, auth_revision), self._unix_time(), self._ttl_s))
+        # Without this, a login in the same second as a revoked one would get the same token.
+        payload_claims["jti"] = secrets.token_urlsafe(12)
         if self._options.audience:
             payload_claims["aud"] = self._options.audience
         if self._stamp_of is not None:

@@ -81,7 +81,12 @@ def said_in(token: str) -> tuple[dict[str, Any], dict[str, Any]]:
 def test_a_token_has_etcds_claims_and_its_issue_time(tmp_path: Path) -> None:
     header, claims = said_in(member(tmp_path, ttl="10m").issue("alice", 7))
     assert header == {"alg": "EdDSA", "typ": "JWT"}
-    assert claims == {"username": "alice", "revision": 7, "iat": NOW_S, "exp": NOW_S + 600}
+    assert claims == {"username": "alice", "revision": 7, "iat": NOW_S, "exp": NOW_S + 600, "jti": claims["jti"]}
+
+
+def test_two_logins_in_one_second_get_different_tokens(tmp_path: Path) -> None:
+    tokens = member(tmp_path)
+    assert tokens.issue("alice", 7) != tokens.issue("alice", 7)
 
 
 @pytest.mark.parametrize("method", METHODS)

@@ -1,5 +1,8 @@
 """A revoked token is refused by every member, and no member that has missed the revocation brings it back."""
 
+import json
+from base64 import urlsafe_b64encode
+
 import pytest
 
 from tests.kernel.member.auth_fakes import FakePort
@@ -81,7 +84,53 @@ def test_token_that_only_another_member_knows_is_revoked(guarded):
     assert statuses(guarded, "missed") == [INVALID] * 3
 
 
-def test_signed_token_is_refused_with_the_reason():
+def signed(guarded, name, ttl_s=60, signature="signature"):
+    """A JSON Web Token of the user u that all members accept."""
+    claims = {"jti": name, "exp": int(guarded.cluster.leader.member.host.unix_time()) + ttl_s}
+    token = f"eyJ.{urlsafe_b64encode(json.dumps(claims).encode()).decode().rstrip('=')}.{signature}"
+    for port in guarded.ports.values():
+        port.given[token] = ("u", 1)
+    return token
+
+
+def test_signed_token_and_its_watches_end_whatever_its_signature():
+    guarded = GuardedCluster()
+    here, there = guarded.cluster.followers
+    token, twin, other = signed(guarded, "a"), signed(guarded, "a", signature="twin"), signed(guarded, "b")
+    watch = guarded.watch(there, token)
+    assert statuses(guarded, twin) == [OK] * 3
+    assert ask(guarded, here, token, REVOKE_PATH).status == OK
+    assert watch.status == INVALID
+    assert statuses(guarded, token) + statuses(guarded, twin) == [INVALID] * 6
+    assert statuses(guarded, other) == [OK] * 3
+
+
+def test_revoked_token_is_not_accepted_as_a_password():
+    guarded = GuardedCluster()
+    leader, token = guarded.cluster.leader, signed(guarded, "a")
+    request = pb.AuthenticateRequest(name="u", password=token)
+    assert guarded.ask("Authenticate", request).token == token
+    ask(guarded, leader, token, REVOKE_PATH)
+    login = leader.start("/etcdserverpb.Auth/Authenticate", request, {})
+    guarded.cluster.finish([login])
+    assert login.status == (errors.AuthFailed.code, errors.AuthFailed.text)
+
+
+def test_signed_tokens_stay_revoked_until_they_expire_and_only_then_make_room(monkeypatch):
+    monkeypatch.setattr(token_revocation, "REVOKED_MAX", 2)
+    guarded = GuardedCluster()
+    leader = guarded.cluster.leader
+    lasting, expiring, last = signed(guarded, "a", 3600), signed(guarded, "b", -280), signed(guarded, "c", 3600)
+    assert [ask(guarded, leader, token, REVOKE_PATH).status for token in (lasting, expiring)] == [OK] * 2
+    guarded.cluster.run(3 * RESEND_S)
+    assert "too many signed tokens" in ask(guarded, leader, last, REVOKE_PATH).status[1]
+    assert statuses(guarded, expiring) == [INVALID] * 3  # a plugin's leeway may be 300 s
+    guarded.cluster.run(20)
+    assert ask(guarded, leader, last, REVOKE_PATH).status == OK
+    assert statuses(guarded, lasting) + statuses(guarded, last) == [INVALID] * 6
+
+
+def test_token_of_another_kind_is_refused_with_the_reason():
     guarded = GuardedCluster()
     assert "cannot be revoked" in ask(guarded, guarded.cluster.leader, "u", REVOKE_PATH).status[1]
 

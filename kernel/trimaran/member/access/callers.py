@@ -47,7 +47,7 @@ class CallerResolver:
     voided_at: the auth revision at which all tokens were invalidated.
     generation: increases whenever users, roles or an authorizer's rules change.
     voided_generation: the last generation before all tokens were invalidated.
-    revoked: the user of each revoked token, by its digest. The token plugin may still know the token.
+    revoked: the user of each revoked token, or the expiry of a signed one, by digest. The token plugin may still accept it.
     """
 
     def __init__(self, member: Member, port: AuthPort, monotonic: Callable[[], float]) -> None:
@@ -148,7 +148,7 @@ class CallerResolver:
         revision = self._member.machine.auth.revision
         if self.port.tokens_survive:
             return Who(_checked(user), revision)
-        # Such a token cannot be revoked. So any auth change invalidates it.
+        # The plugin cannot revoke such a token. So any auth change invalidates it.
         if given_at < revision:
             raise AuthOldRevision
         return Who(_checked(user), given_at)
@@ -178,7 +178,7 @@ class CallerResolver:
         self._check_again()
 
     def is_revoked(self, token: str) -> bool:
-        return bool(self.revoked) and token_digest(token) in self.revoked
+        return bool(self.revoked) and not self.revoked.keys().isdisjoint(token_digests(token))
 
     def revoke(self, revoked: Mapping[str, str]) -> None:
         """Refuse the tokens with these digests from now on. The values are their users."""
@@ -205,6 +205,13 @@ def token_of(call: Call) -> str:
 
 def token_digest(token: str) -> str:
     return sha256(token.encode(errors="replace")).hexdigest()
+
+
+def token_digests(token: str) -> list[str]:
+    """Of the token, and of a JSON Web Token's signed part: anyone can derive a second valid signature with ECDSA."""
+    if token.count(".") != 2:
+        return [token_digest(token)]
+    return [token_digest(token), token_digest(token.rpartition(".")[0])]
 
 
 def _token_field(call: Call) -> str | None:

@@ -98,6 +98,7 @@ def handlers(pipeline: Pipeline) -> Mapping[str, Handler]:
 class AuthService:
     def __init__(self, pipeline: Pipeline) -> None:
         self._member = pipeline.member
+        self._callers = pipeline.callers
         self._port = pipeline.callers.port
         self._attempts = Attempts()
         self._sharing = TokenSharing(pipeline.access)
@@ -214,7 +215,8 @@ class AuthService:
         """
         if not password.startswith(b"eyJ") or password.count(b".") != 2:
             return False
-        bearer = self._port.resolve(password.decode())
+        token = password.decode()
+        bearer = None if self._callers.is_revoked(token) else self._port.resolve(token)
         return bearer is not None and bearer[0] == name
 
     def _check_password(self, call: ServedCall, name: str, password: bytes) -> Generator[Wait, Any, None]:

@@ -1,11 +1,11 @@
 """The Revoke RPC: a client logs out, and its token becomes invalid at every member.
 
-Only tokens that live in the members' memory can be revoked, so their revocations live there too. A member sends a new
-revocation to the others immediately. Every member then repeats it to each other one until that has confirmed it, and
-again on a new link, because the other may have restarted.
+Revocations live in the members' memory, so a signed token that has not expired works again after all have restarted.
+A member sends a new revocation to the others immediately. Every member then repeats it to each other one until that has
+confirmed it, and again on a new link, because the other may have restarted.
 
 Invariant: a revocation is dropped only after all members have confirmed it. Otherwise one that has missed it could pass
-the token back (token_lookup.py).
+the token back (token_lookup.py). That of a signed token is dropped only when the token has expired.
 Messages have the digests of tokens, never the tokens.
 """
 
@@ -28,14 +28,16 @@ from trimaran.member.parts.peer_rpcs import Done
 from trimaran_server.broadcast import ask_each
 from trimaran_server.pipeline.call import ServedCall
 from trimaran_server.pipeline.long_calls import reply_now, run_for
+from trimaran_server.services.auth import signed_revocations
 
 REVOKE_PATH: Final = "/trimaran.Tokens/Revoke"
 #: How long a call waits for the other members, and how often a member repeats what they have not confirmed.
 RESEND_S: Final = 2.0
-#: How many revocations a member remembers that all have confirmed, and how many others.
+#: How many revocations a member remembers that all have confirmed, how many others, and how many of signed tokens.
 REVOKED_MAX: Final = 1_024
 _FULL: Final = "trimaran: too many logouts wait for a member that is down; this token stays valid until it expires"
-_SIGNED: Final = "trimaran: this kind of token cannot be revoked; it stays valid until it expires"
+_FULL_OF_SIGNED: Final = "trimaran: too many signed tokens are revoked; this token stays valid until it expires"
+_UNKNOWN_KIND: Final = "trimaran: this kind of token cannot be revoked; it stays valid until it expires"
 
 
 @dataclass
@@ -68,13 +70,24 @@ class TokenRevocation:
         token = token_of(call.outer)
         user = callers.token_principal(token, call.peer).name  # raises for an invalid token
         if callers.port.resolve_local(token) is None:
-            raise StatusError(StatusCode.FAILED_PRECONDITION, _SIGNED)
-        if len(callers.revoked) - len(self._confirmed_by_all()) >= REVOKED_MAX:
+            revoked = self._entries_of_signed(token)
+        elif len(self._local_digests()) - len(self._confirmed_by_all()) >= REVOKED_MAX:
             raise StatusError(StatusCode.RESOURCE_EXHAUSTED, _FULL)
-        revoked = {token_digest(token): user}
+        else:
+            revoked = {token_digest(token): user}
         self._keep(revoked)
         unconfirmed = yield partial(self._announce, revoked)
         reply_now(call, RevokeTokenResponse(unconfirmed=unconfirmed))
+
+    def _entries_of_signed(self, token: str) -> dict[str, str]:
+        """Raises ApiError. A full list refuses the logout, because dropping an entry would make its token valid again."""
+        entries = signed_revocations.entries_of(token)
+        if entries is None:
+            raise StatusError(StatusCode.FAILED_PRECONDITION, _UNKNOWN_KIND)
+        count = sum(map(signed_revocations.is_signed, self._callers.revoked.values()))
+        if count >= REVOKED_MAX * signed_revocations.ENTRIES_PER_TOKEN:
+            raise StatusError(StatusCode.RESOURCE_EXHAUSTED, _FULL_OF_SIGNED)
+        return entries
 
     def _learn(self, body: bytes, done: Done) -> None:
         self._keep(json.loads(body))
@@ -87,6 +100,13 @@ class TokenRevocation:
         self._callers.revoke(revoked)
         self._make_room()
 
+    def _drop_expired(self) -> None:
+        revoked = self._callers.revoked
+        unix_s = self._member.host.unix_time()
+        for digest, owner in list(revoked.items()):
+            if signed_revocations.has_expired(owner, unix_s):
+                del revoked[digest]
+
     def _make_room(self) -> None:
         """Drop revocations of the user with the most, whose other clients must then log in again."""
         revoked = self._callers.revoked
@@ -96,9 +116,13 @@ class TokenRevocation:
         for peer in self._peers.values():
             peer.confirmed &= revoked.keys()
 
+    def _local_digests(self) -> list[str]:
+        """Those of tokens that live in the members' memory, oldest first."""
+        return [digest for digest, owner in self._callers.revoked.items() if not signed_revocations.is_signed(owner)]
+
     def _confirmed_by_all(self) -> list[str]:
         confirmed = set(self._callers.revoked).intersection(*(peer.confirmed for peer in self._others().values()))
-        return [digest for digest in self._callers.revoked if digest in confirmed]  # oldest first
+        return [digest for digest in self._local_digests() if digest in confirmed]
 
     def _others(self) -> dict[int, _Peer]:
         member = self._member
@@ -124,6 +148,7 @@ class TokenRevocation:
         ask_each(self._member, peers, PeerMethod.TOKENS_REVOKED, _encode(revoked), RESEND_S, note)
 
     def _resend(self) -> None:
+        self._drop_expired()
         for peer_id, peer in self._others().items():
             if peer_id in self._member.linked_since and not peer.is_asked:
                 self._send_unconfirmed(peer_id, peer)
