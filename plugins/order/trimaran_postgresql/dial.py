@@ -20,7 +20,7 @@ from psycopg.pq.abc import PGconn
 
 from trimaran.clock import monotonic
 from trimaran.hooks.order import AwayError, SharedLogError
-from trimaran_postgresql.errors import PASSWORD_ADVICE, refusal
+from trimaran_postgresql.errors import PASSWORD_ADVICE, UnreachableError, refusal
 
 #: Values of libpq's PGVerbosity.
 _DEFAULT, _VERBOSE = 1, 2
@@ -29,10 +29,6 @@ _STATE: Final = re.compile(r":  ([0-9A-Z]{5}): ")
 _LOCATION: Final = re.compile(r"^.*\w\.c:\d+$", re.MULTILINE)
 #: How often an attempt checks whether it was cancelled, in seconds.
 _CHECK_S: Final = 0.1
-
-
-class UnreachableError(AwayError):
-    """No server has responded at an address."""
 
 
 def dial(conninfo: str, address: str, timeout_s: float, cancelled: Callable[[], bool]) -> psycopg.Connection[Any]:

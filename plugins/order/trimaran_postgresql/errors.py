@@ -1,11 +1,12 @@
 """Decides whether an error is temporary or needs an operator, and adds the next step to its message.
 
-Decisions depend on the SQLSTATE alone, because the server translates its messages. The codes are those of "PostgreSQL
-Error Codes" in the manual; class TR is raised by the schema's own functions.
+Decisions depend on the SQLSTATE alone, because the server translates its messages; only poolers do not. The codes are
+those of "PostgreSQL Error Codes" in the manual; class TR is raised by the schema's own functions.
 """
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping, Sequence
 from typing import Final
 
@@ -26,6 +27,8 @@ _TEMPORARY: Final = (
 #: Classes with which a server refuses a connection that it may accept later. PgBouncer reports its own errors as
 #: 08P01, a wrong password as well as a server that is down, so they are retried.
 _TEMPORARY_REFUSALS: Final = ("08", "40", "53", "55", "57", "58", "XX")
+#: Only the text tells a pooler's failed logins from its other errors.
+_POOLERS_LOGIN: Final = re.compile(r"authentication (failed|failures|errors)")
 
 PASSWORD_ADVICE: Final = "set the correct password in the DSN, PGPASSWORD or ~/.pgpass"  # noqa: S105 - not a password
 STANDBY_ADVICE: Final = "check the standby, pg_stat_replication and synchronous_standby_names"
@@ -56,6 +59,25 @@ _REFUSAL_ADVICE: Final[Mapping[str, str]] = {
 }
 
 
+class UnreachableError(AwayError):
+    """No server has responded at an address."""
+
+
+class FailedLogin(Exception):
+    """A refusal that a server may count against this client."""
+
+    #: Whether libpq has logged in twice: with and without TLS.
+    is_repeated = False
+
+
+class _PermanentRefusal(FailedLogin, SharedLogError):
+    """It needs an operator."""
+
+
+class _TemporaryRefusal(FailedLogin, AwayError):
+    """It has the SQLSTATE of an outage, so a starting member retries it too."""
+
+
 def explained(error: psycopg.Error) -> AwayError | SharedLogError | TrimmedError:
     """The error of a statement as the kernel expects it, with advice."""
     text = " ".join((error.diag.message_primary or str(error)).split()) or type(error).__name__
@@ -73,4 +95,10 @@ def refusal(text: str, states: Sequence[str]) -> AwayError | SharedLogError:
     """The error for a connection that a server refused. There are two states if libpq tried with and without TLS."""
     temporary = [state for state in states if state.startswith(_TEMPORARY_REFUSALS)]
     advice = _REFUSAL_ADVICE.get((temporary or states)[0])
-    return (AwayError if temporary else SharedLogError)(f"{text}: {advice}" if advice else text)
+    message = f"{text}: {advice}" if advice else text
+    is_about_login = any(state.startswith("28") for state in states) or _POOLERS_LOGIN.search(text)
+    if temporary and not is_about_login:
+        return AwayError(message)
+    error = _TemporaryRefusal(message) if temporary else _PermanentRefusal(message)
+    error.is_repeated = len(states) > 1
+    return error

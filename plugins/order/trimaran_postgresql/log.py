@@ -24,10 +24,11 @@ from psycopg import sql
 
 from trimaran.clock import monotonic
 from trimaran.hooks.log import Logger
-from trimaran.hooks.order import PendingCall, Position, SharedLog, SharedLogOptions, View
+from trimaran.hooks.order import AwayError, PendingCall, Position, SharedLog, SharedLogOptions, View
 from trimaran_postgresql.binding import bind, binding_check
 from trimaran_postgresql.chain import add_chain
 from trimaran_postgresql.dsn import conninfo
+from trimaran_postgresql.logins import Logins
 from trimaran_postgresql.schema import ALIVE_S, prepare
 from trimaran_postgresql.servers import Servers, Surveyor
 from trimaran_postgresql.session import Session
@@ -57,6 +58,8 @@ _ID_MAX: Final = (1 << 63) - 1
 
 #: By DSN: what attempts to open a log have seen, until one succeeds. A starting member retries, and must not forget that.
 _starting: Final[dict[str, Timelines]] = {}
+#: The same for its pauses, but only after a temporary error. After another, an operator starts the next attempt.
+_starting_logins: Final[dict[str, Logins]] = {}
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,6 +93,7 @@ def open_log(options: SharedLogOptions) -> SharedLog:
     info = conninfo(own.dsn)
     servers = Servers(info, options.log)
     servers.timelines = _starting.setdefault(info, servers.timelines)
+    servers.logins = _starting_logins.pop(info, servers.logins)
     session = Session(info, servers=servers)
     new_cluster = secrets.randbits(62) | 1
 
@@ -101,6 +105,9 @@ def open_log(options: SharedLogOptions) -> SharedLog:
         cluster = session.run(create_or_migrate)
         session.run(lambda connection: add_chain(connection, own.schema))
         session.run(lambda connection: bind(connection, own.schema, cluster))
+    except AwayError:
+        _starting_logins[info] = servers.logins
+        raise
     finally:
         session.close()
     _starting.pop(info, None)

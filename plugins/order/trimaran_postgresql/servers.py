@@ -21,9 +21,9 @@ from psycopg.conninfo import conninfo_attempts, conninfo_to_dict, make_conninfo,
 from trimaran.hooks.log import Logger
 from trimaran.hooks.order import AwayError, SharedLogError
 from trimaran_postgresql.deadline import Deadline
-from trimaran_postgresql.dial import UnreachableError, dial
+from trimaran_postgresql.dial import dial
 from trimaran_postgresql.dsn import from_environment
-from trimaran_postgresql.errors import explained
+from trimaran_postgresql.errors import UnreachableError, explained
 from trimaran_postgresql.logins import Logins
 from trimaran_postgresql.timeline import Identity, Timelines, identify
 
@@ -52,6 +52,7 @@ class Servers:
     Attributes:
         primary: the address at which the primary was last found. It is tried first.
         timelines: what all probes have shown.
+        logins: the pauses after refused logins.
     """
 
     def __init__(self, conninfo: str, log: Logger | None = None) -> None:
@@ -61,7 +62,7 @@ class Servers:
             self._parameters["target_session_attrs"] = "any"
         self.primary = ""
         self.timelines = Timelines()
-        self._logins = Logins()
+        self.logins = Logins()
         self._log = log
         self._server: Identity | None = None
         self._reported: set[frozenset[Identity]] = set()
@@ -105,7 +106,7 @@ class Servers:
         watched: Callable[[Deadline], None],
     ) -> Link:
         """Raises AwayError if a newer timeline is known, or is found among the others."""
-        link = _open(attempt, self.timelines, self._logins, cancelled, watched)
+        link = _open(attempt, self.timelines, self.logins, cancelled, watched)
         try:
             self.timelines.check(link.server, link.address)
             if (link.address, link.server) != (self.primary, self._server):
@@ -131,9 +132,9 @@ class Servers:
         """Look for a newer timeline, and for a second primary. Raises AwayError, SharedLogError."""
         attempts, primary = self._attempts(), self.primary
         others = [each for each in attempts if _address(each) != primary]
-        if found := self._probe(others, self._logins, cancelled, watched):
+        if found := self._probe(others, self.logins, cancelled, watched):
             own = [each for each in attempts if _address(each) == primary]
-            self._report(self._probe(own, self._logins, cancelled, watched) | found)
+            self._report(self._probe(own, self.logins, cancelled, watched) | found)
 
     def _probe(
         self,
@@ -218,7 +219,7 @@ def _open(
     watched: Callable[[Deadline], None],
 ) -> Link:
     address = _address(attempt)
-    with logins.attempt(address):
+    with logins.attempt(address, cancelled):
         connection = dial(make_conninfo("", **attempt), address, timeout_from_conninfo(dict(attempt)), cancelled)
     link = Link(connection, Deadline(connection.fileno()), address, pooled=False)
     try:

@@ -1,5 +1,6 @@
 """A member is a good guest: its logins, its polls, libpq's variables, and the servers on which it creates a store."""
 
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from threading import Event
 
@@ -9,7 +10,9 @@ from psycopg.conninfo import conninfo_to_dict
 from tests.plugins.order.server import dsn_of, opened, pgbouncer, postgres_pair
 from trimaran.hooks.order import AwayError, SharedLogError, SharedLogOptions
 from trimaran_postgresql import log as log_module
+from trimaran_postgresql import servers as servers_module
 from trimaran_postgresql.dsn import conninfo
+from trimaran_postgresql.errors import UnreachableError, refusal
 from trimaran_postgresql.log import PostgresqlOptions, open_log
 from trimaran_postgresql.logins import Logins
 from trimaran_postgresql.servers import Servers
@@ -45,12 +48,69 @@ def test_pauses_after_a_refused_login_double_up_to_a_limit_and_start_again_after
     assert member.tried == [122, 123, 125]
 
 
-def test_connections_that_are_refused_together_begin_one_pause():
+@pytest.mark.parametrize(
+    ("text", "states"),
+    [
+        ("wrong password", ["28P01"]),
+        ("wrong password, with and without TLS", ["28P01", "28P01"]),
+        ("wrong password, and no entry without TLS", ["28P01", "28000"]),
+        ("SASL authentication failed", ["08P01"]),
+        ("password authentication failed", ["08P01", "08P01"]),
+    ],
+)
+def test_fewer_than_ten_logins_fail_in_any_150_seconds(text, states):
     member = Member()
-    with suppress(SharedLogError), member.logins.attempt("a"), member.logins.attempt("a"), member.logins.attempt("a"):
-        raise SharedLogError("wrong password")
-    member.run(2, SharedLogError("wrong password"))
-    assert member.tried == [1]
+    member.run(900, refusal(text, states))
+    assert max(sum(began <= each <= began + 150 for each in member.tried) for began in member.tried) * len(states) < 10
+    assert member.tried[-1] >= 860
+
+
+def test_only_a_success_ends_the_pauses():
+    member = Member()
+    member.run(2, refusal("wrong password", ["28P01"]))
+    member.run(12, refusal("blocked", ["XX000"]))
+    assert member.tried == [0, 1, 3, 7]
+    member.run(2, UnreachableError("down"))
+    member.tried.clear()
+    member.run(20, refusal("wrong password", ["28P01"]))
+    assert member.tried == [16, 32]
+
+
+@pytest.mark.parametrize("error", [SharedLogError("wrong password"), UnreachableError("timeout")])
+def test_connection_that_waits_for_a_failing_login_gets_its_error(error):
+    logins, is_waiting = Logins(), Event()
+
+    def log_in():
+        with logins.attempt("a", is_waiting.set):
+            pytest.fail("it has logged in too")
+
+    with ThreadPoolExecutor() as threads:
+        with suppress(type(error)), logins.attempt("a"):
+            second = threads.submit(log_in)
+            assert is_waiting.wait(60)
+            raise error
+        with pytest.raises(type(error), match=str(error)):
+            second.result()
+
+
+def test_waiting_for_a_login_can_be_cancelled():
+    logins = Logins()
+    with logins.attempt("a"), pytest.raises(AwayError, match="closed"), logins.attempt("a", lambda: True):
+        pytest.fail("two connections have logged in at once")
+
+
+@pytest.mark.long
+def test_starting_member_pauses_after_a_poolers_wrong_password(postgres, monkeypatch):
+    dials, dial = [], servers_module.dial
+    monkeypatch.setattr(servers_module, "dial", lambda *args: dials.append(args) or dial(*args))
+    monkeypatch.setattr(servers_module, "Logins", lambda: Logins(lambda: 0.0))
+    (users := postgres.folder / "users.txt").write_text('"guest" "right"\n')
+    users.chmod(0o644)
+    with pgbouncer(postgres, auth_type="scram-sha-256", auth_file=str(users)) as port:
+        for _ in range(3):
+            with pytest.raises(AwayError, match="authentication failed"):
+                opened(f"host=127.0.0.1 port={port} dbname=postgres user=guest password=wrong")
+    assert len(dials) == 1
 
 
 def test_neither_an_outage_nor_another_address_is_paused():
