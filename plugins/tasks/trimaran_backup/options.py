@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Annotated, Final
 
+from trimaran_support.locations import has_variable
 from trimaran_support.s3_url import SCHEME
 
 _INTERVAL_MIN_S: Final = 0.1
@@ -31,6 +32,9 @@ class BackupOptions:
     def __post_init__(self) -> None:
         if variable := re.search(r"\$\{[^}]*\}", str(self.url)):
             raise ValueError(f"url has the variable {variable[0]}, which nothing expands: put its value there")
+        # In a local path, the other forms are checked later, because a directory with such a name may exist.
+        if str(self.url).startswith(SCHEME) and has_variable(str(self.url)):
+            raise ValueError("url has a variable such as $NAME, which nothing expands: put its value there")
         for name in ("interval_s", "retention_s", "snapshot_interval_s"):
             if getattr(self, name) is not None and not _INTERVAL_MIN_S <= getattr(self, name) < float("inf"):
                 raise ValueError(f"{name} must be at least {_INTERVAL_MIN_S} seconds, not {getattr(self, name)}")

@@ -18,6 +18,7 @@ from trimaran_backup import ownership
 from trimaran_backup.directory import Directory
 from trimaran_backup.errors import ArchiveError
 from trimaran_backup.files import read_note, write_note
+from trimaran_backup.options import BackupOptions
 from trimaran_backup.urls import open_destination
 
 pytestmark = pytest.mark.usefixtures("quick_archive")
@@ -76,6 +77,12 @@ def test_member_with_data_starts_without_the_directory_and_never_creates_it(capl
 
 def test_lone_store_without_backup_restore_creates_the_directory():
     assert [run("data", backup_url="new/backup", **MANUAL), run("next", backup_url="new/backup")] == [1, 2]
+
+
+@pytest.mark.parametrize("prefix", ["${ENV}/", "$ENV/", "$env", "app-$ENV/", "$(ENV)/", "{{ env }}/", "%ENV%/"])
+def test_variable_in_an_s3_url_is_refused(prefix):
+    with pytest.raises(ValueError, match=r"variable .*which nothing expands"):
+        BackupOptions(f"s3://backups/{prefix}")
 
 
 def test_variable_in_the_url_is_refused_but_such_an_archive_can_be_restored():
