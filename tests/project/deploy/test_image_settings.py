@@ -10,6 +10,7 @@ from click.testing import CliRunner
 
 from tests.project.deploy.containers import WITHIN_S, Containers, image_environment, image_instruction
 from tests.project.deploy.secured import enable_auth, run_with_tls, tls_secret, write_files
+from tests.servers import REPOSITORY
 from trimaran_cli import main
 
 HTTPS = "https://0.0.0.0:2379"
@@ -155,3 +156,8 @@ def test_a_member_runs_without_its_health_socket(tmp_path):
         member.wait_healthy()
         assert "health_socket_failed" in member.log_tail()
         assert "no response on missing/health.sock" in containers.health_check("member").stderr
+
+
+def test_the_standard_library_is_compiled_while_the_build_may_still_write_it():
+    as_root = (REPOSITORY / "deploy/Containerfile").read_text().rpartition("\nFROM ")[2].partition("\nUSER ")[0]
+    assert "\nRUN python -m compileall " in as_root
