@@ -111,6 +111,9 @@ networkPolicy:
   clients: [{podSelector: {}}]
   # The same for the metrics port, which serves no keys. Without a list, it is open to everyone.
   metrics: null
+  # For Istio's ambient mesh: admits the release's pods, `clients` and `metrics` to its tunnel, port 15008. Through that, they
+  # can reach every port, including the peer port.
+  istioAmbient: false
 
 serviceAccount:
   create: false

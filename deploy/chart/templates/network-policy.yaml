@@ -24,4 +24,15 @@ spec:
     {{- else if not (kindIs "slice" .Values.networkPolicy.metrics) }}
     - ports: [{port: 2381}]
     {{- end }}
+    {{- if .Values.networkPolicy.istioAmbient }}
+    {{- /* The tunnel leads to every port, so a metrics port that is open to everyone does not open it. */}}
+    {{- $listed := concat (.Values.networkPolicy.clients | default list) (.Values.networkPolicy.metrics | default list) }}
+    - ports: [{port: 15008}]
+      from: {{ prepend $listed (dict "podSelector" $release) | toJson }}
+    {{- /* Istio gives the kubelet's probes these source addresses, which a network plugin may not take for the node's. */}}
+    - ports: [{port: 2381}]
+      from:
+        - ipBlock: {cidr: 169.254.7.127/32}
+        - ipBlock: {cidr: "fd16:9254:7127:1337:ffff:ffff:ffff:ffff/128"}
+    {{- end }}
 {{- end }}

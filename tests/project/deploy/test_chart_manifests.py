@@ -298,6 +298,10 @@ def test_the_network_policy_admits_only_the_release_and_the_listed_peers():
 
     assert admitted({}) == {2379: ["StatefulSet", "CronJob", namespace], 2380: ["StatefulSet"], 2381: [everyone]}
     assert admitted({"clients": [], "metrics": []}) == {2379: ["StatefulSet", "CronJob"], 2380: ["StatefulSet"]}
+    assert admitted({"istioAmbient": True})[15008] == ["StatefulSet", "CronJob", namespace]
+    closed = admitted({"istioAmbient": True, "clients": [], "metrics": []})
+    assert closed[15008] == ["StatefulSet", "CronJob"]
+    assert {"ipBlock": {"cidr": "169.254.7.127/32"}} in closed[2381]
     policy = CUSTOMIZED["networkPolicy"]
     assert admitted(policy) == {
         2379: ["StatefulSet", "CronJob", *policy["clients"]],
