@@ -11,6 +11,8 @@ from typing import Any
 import click
 import trio
 
+from trimaran.api.errors import PermissionDenied, UserEmpty
+from trimaran_cli.ctl.clear_text import refusal_of_copy
 from trimaran_cli.ctl.exits import EXIT_BAD_ARGS, Failed, bad_args
 from trimaran_cli.ctl.flags import Settings, command, credentials
 from trimaran_cli.ctl.grammar import flag
@@ -19,7 +21,10 @@ from trimaran_cli.ctl.progress import counting
 from trimaran_cli.ctl.ranges import key_bytes
 from trimaran_cli.ctl.session import connected, for_stored_values, run_trio
 from trimaran_cli.ctl.values import Int64
+from trimaran_client.client import Client
 from trimaran_client.recipes.mirror import TXN_OPS_MAX, Copy
+from trimaran_client.recipes.snapshot import PlaintextRefused, require_unencrypted
+from trimaran_support.key_report import STATUS_PATH
 
 #: The interval for printing the number of copied keys, as in etcdctl.
 _REPORT_S = 30
@@ -43,10 +48,12 @@ _REPORT_S = 30
 @flag("--dest-insecure-transport", default=True, help="Disable TLS if DESTINATION has no scheme.")
 @click.option("--dest-user", default="", help="User to log in as at the destination: NAME[:PASSWORD].")
 @click.option("--dest-password", default="", help="Password, if --dest-user does not contain it.")
+@flag("--plaintext", help="Mirror an encrypted source even if the destination is not encrypted.")
 def make_mirror(settings: Settings, words: tuple[str, ...], **flags: Any) -> None:
     """Copy keys, then all their changes, to the cluster at DESTINATION until Ctrl-C.
 
     The destination has its own revisions, versions and leases. The number of keys written is printed every 30 s.
+    An encrypted source needs a destination whose members are all encrypted, or --plaintext.
     """
     if len(words) != 1:
         bad_args("make-mirror takes one destination argument")
@@ -73,6 +80,21 @@ def _destination(settings: Settings, endpoint: str, flags: dict[str, Any]) -> Se
     )
 
 
+async def _refuse_clear_text(source: Client, destination: Client, prefix: bytes) -> None:
+    try:
+        await require_unencrypted(source)
+    except PlaintextRefused as error:
+        reason = error.reason
+    except (PermissionDenied, UserEmpty):
+        # Unlike a migration, a mirror needs only to read its prefix. If that is denied too, it is the error to report.
+        await source.get_prefix(prefix, count_only=True)
+        reason = f"the member may be encrypted, and this user may not call {STATUS_PATH}"
+    else:
+        return
+    if refusal := await refusal_of_copy(reason, destination):
+        raise Failed(refusal)
+
+
 class MirrorJob:
     def __init__(self, source: Settings, destination: Settings, flags: dict[str, Any]) -> None:
         try:
@@ -85,8 +107,10 @@ class MirrorJob:
 
     async def run(self) -> None:
         async with self._source as source, self._destination as destination, trio.open_nursery() as nursery:
-            nursery.start_soon(self._report)
             prefix = key_bytes(self._flags["prefix"])
+            if not self._flags["plaintext"]:
+                await _refuse_clear_text(source, destination, prefix)
+            nursery.start_soon(self._report)
             copy = Copy(
                 source,
                 destination,

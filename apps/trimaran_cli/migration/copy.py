@@ -14,9 +14,7 @@ from typing import NoReturn
 
 import anyio
 
-from trimaran.api.errors import ApiError
-from trimaran_cli.ctl.calls import members_of
-from trimaran_cli.ctl.member_keys import reason_of, report_of
+from trimaran_cli.ctl.clear_text import refusal_of_copy
 from trimaran_cli.migration.cutover import Follower, MigrationProgress
 from trimaran_cli.migration.fence import MigrationFailed, WriteFreeze, check_no_fence
 from trimaran_client.client import Client
@@ -73,24 +71,8 @@ async def _refuse_clear_text(source: Client, destination: Client, endpoint: str 
     try:
         await require_unencrypted(source, endpoint)
     except PlaintextRefused as error:
-        if problem := await _lack_of_encryption(destination):
-            raise MigrationFailed(
-                f"at the source, {error.reason}, but {problem}: choose an encrypted destination, or pass --plaintext"
-            ) from error
-
-
-async def _lack_of_encryption(destination: Client) -> str:
-    """Why the destination may store data in clear text; empty if it does not. Each Raft member has its own wrappers."""
-    try:
-        if (await report_of(destination)).has_shared_log:  # an encrypted one, which refuses unencrypted members
-            return ""
-        for member in await members_of(destination):
-            report = await report_of(destination, member.ID)
-            if not report.is_encrypted:
-                return f"the destination's member {member.ID:x} would store its data in clear text"
-    except ApiError as error:  # etcd, a denial, or a member that is down
-        return f"the destination is not known to be encrypted ({reason_of(error)})"
-    return ""
+        if refusal := await refusal_of_copy(error.reason, destination):
+            raise MigrationFailed(refusal) from error
 
 
 async def _compare(theirs: Scan, ours: Scan) -> tuple[int, int]:

@@ -4,10 +4,12 @@ import os
 import subprocess
 import sys
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
 from tests.apps.cli.composed import cli
+from tests.apps.cli.ctl import process
 from tests.servers import free_ports, running, trimaran
 from tests.system.cluster.harness import wait_for
 from trimaran import connect_blocking, open_node_blocking, open_store_blocking
@@ -93,6 +95,30 @@ def test_migrate_into_a_cluster_that_does_not_say(source):
         words = ("migrate", *source, "--dest-endpoints", new.client_urls[0], "--stop-command", "true")
         assert "not known to be encrypted" in cli(*words, code=1)
         assert new.get("k") is None
+
+
+@pytest.mark.parametrize(("settings", "flags"), [({}, ["--plaintext"]), (ENCRYPTED, [])], ids=["asked", "encrypted"])
+def test_make_mirror(node, source, settings, flags):
+    with open_node_blocking(data_dir="new", listen_client_urls=["http://127.0.0.1:0"], **settings) as new:
+        if flags:
+            assert "--plaintext" in cli("make-mirror", *source, new.client_urls[0], code=1)
+            assert not revealing()
+        with process(SimpleNamespace(url=node.client_urls[0]), "make-mirror", new.client_urls[0], *flags):
+            wait_for("the key is mirrored", lambda: new.get("k"))
+
+
+def test_make_mirror_by_a_user_who_may_not_ask_for_encryption():
+    def authorize(principal, action):
+        return deny("no") if action.rpc in (STATUS_PATH, "/etcdserverpb.Maintenance/Snapshot") else allow()
+
+    urls = {"listen_client_urls": ["http://127.0.0.1:0"]}
+    with (
+        open_node_blocking(data_dir="old", authorization=[Authorizer(authorize)], **urls) as old,
+        open_node_blocking(data_dir="new", **urls) as new,
+    ):
+        said = cli("make-mirror", "--endpoints", old.client_urls[0], new.client_urls[0], code=1)
+    assert "may be encrypted" in said
+    assert "--plaintext" in said
 
 
 def test_save_snapshot(node):
