@@ -20,7 +20,7 @@ import trio
 
 from trimaran.node import DEFAULT_NAME
 from trimaran_cli.ctl.exits import EXIT_BAD_ARGS, Failed, bad_args
-from trimaran_cli.ctl.flags import Settings, command, credentials
+from trimaran_cli.ctl.flags import Settings, command, credentials, endpoint_list
 from trimaran_cli.ctl.grammar import flag
 from trimaran_cli.ctl.session import connected, for_stored_values, run_trio
 from trimaran_cli.new_member import new_member_flags
@@ -210,7 +210,7 @@ def _summary(moved: Migrated | Copied, into: object) -> Iterator[str]:
 def _destination(settings: Settings, flags: dict[str, Any]) -> Settings:
     user, password = credentials(flags["dest_user"], flags["dest_password"], "Destination Password")
     return replace(
-        for_stored_values(settings).at(*(each.strip() for each in flags["dest_endpoints"].split(",") if each.strip())),
+        for_stored_values(settings).at(*endpoint_list(flags["dest_endpoints"])),
         user=user,
         password=password,
         auth_jwt_token="",

@@ -24,7 +24,7 @@ from trimaran_cli.ctl.calls import call
 from trimaran_cli.ctl.denials import profile_step
 from trimaran_cli.ctl.failures import text_of
 from trimaran_cli.ctl.flags import Settings
-from trimaran_cli.ctl.session import connected, for_long_calls
+from trimaran_cli.ctl.session import connected
 from trimaran_client.remote.backend import RemoteBackend
 from trimaran_client.remote.certificates import client_context
 from trimaran_client.remote.connecting import RemoteClient, connect
@@ -159,7 +159,7 @@ def client_for(settings: Settings) -> connect:
 
     Raises ValueError or OSError for invalid endpoints and files.
     """
-    return connected(for_long_calls(settings), tls=_context(settings))
+    return connected(settings, tls=_context(settings))
 
 
 def _context(settings: Settings) -> ssl.SSLContext:

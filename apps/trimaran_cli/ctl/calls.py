@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Protocol, TypeVar, cast
 from google.protobuf.message import Message
 
 from trimaran.api import messages as pb
-from trimaran.api.errors import ApiError
+from trimaran.api.errors import ApiError, StatusCode
 from trimaran.platforms import IS_WINDOWS
 from trimaran_cli.ctl.exits import EXIT_ERROR
 from trimaran_cli.ctl.failures import failed
@@ -59,6 +59,26 @@ async def call(client: Caller, method: str, request: Message, response: type[M],
 async def members_of(client: Caller) -> list[pb.Member]:
     request = pb.MemberListRequest(linearizable=True)
     return list((await call(client, "Cluster/MemberList", request, pb.MemberListResponse)).members)
+
+
+async def find_endpoint(
+    client: Caller, settings: Settings, is_wanted: Callable[[pb.StatusResponse], bool]
+) -> tuple[str, pb.StatusResponse] | None:
+    """The URL and status of the first such endpoint. Skips those that do not respond; raises ApiError if none does."""
+    failures = []
+    for url in map(settings.url, settings.endpoints):
+        try:
+            status = await call(client, "Maintenance/Status", pb.StatusRequest(), pb.StatusResponse, endpoint=url)
+        except ApiError as error:
+            if error.code not in (StatusCode.UNAVAILABLE, StatusCode.DEADLINE_EXCEEDED):
+                raise
+            failures.append(error)
+            continue
+        if is_wanted(status):
+            return url, status
+    if failures and len(failures) == len(settings.endpoints):
+        raise failures[0]
+    return None
 
 
 def ask(settings: Settings, method: str, request: Message, response: type[M], exit_code: int = EXIT_ERROR) -> M:

@@ -22,7 +22,7 @@ from trimaran_cli.ctl.flags import Settings, command
 from trimaran_cli.ctl.gotext import duration
 from trimaran_cli.ctl.member_keys import rewrite_state
 from trimaran_cli.ctl.progress import working
-from trimaran_cli.ctl.session import for_long_calls, run
+from trimaran_cli.ctl.session import run
 from trimaran_cli.storage_flags import data_flags, member_name_flag, stopped_member
 from trimaran_cli.values import UserPath
 from trimaran_client.remote.connecting import RemoteClient
@@ -72,7 +72,7 @@ def defrag(
                     failures += await _defragment(member.name, rewrite_state(client, member.ID))
         return failures
 
-    if run(for_long_calls(settings), work):
+    if run(settings, work):
         sys.exit(EXIT_ERROR)
 
 
@@ -87,9 +87,9 @@ def _defragment_directory(
     from trimaran.runtime.storage.saved_index import INDEX_FILE
     from trimaran_tools.ownership import keeping_owner
 
-    if not is_used(data_dir):
-        raise Failed(f"{data_dir} is not a trimaran data directory: it has no `format` file")
     try:
+        if not is_used(data_dir):
+            raise Failed(f"{data_dir} is not a trimaran data directory: it has no `format` file")
         config = stopped_member(data_dir, storage, log_storage, plugin_options, wrappers)
         with keeping_owner(data_dir), closing(open_directory(config, Plugins())) as opened:
             before = opened.state.size().total

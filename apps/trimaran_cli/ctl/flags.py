@@ -7,6 +7,7 @@ Source: etcd etcdctl/ctlv3/ctl.go, command/global.go.
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from functools import wraps
@@ -14,16 +15,19 @@ from typing import Any
 
 import click
 
-from trimaran_cli.ctl.exits import EXIT_BAD_FEATURE, Failed
+from trimaran_cli.ctl.exits import EXIT_BAD_ARGS, EXIT_BAD_FEATURE, Failed
 from trimaran_cli.ctl.grammar import CtlCommand
 from trimaran_cli.ctl.stdin import prompt_password
 from trimaran_cli.ctl.values import GoBool
 from trimaran_cli.values import Duration, Integer
 from trimaran_client.remote.endpoint import is_directory
+from trimaran_support.endpoint_lists import split_endpoints
 
 FORMATS = ("simple", "json", "fields", "table", "protobuf")
 #: Starts click's names for the global flags, so that a command can have a parameter called `key` or `user`.
 _PREFIX = "global_flag_"
+#: Variables that are meant to choose a cluster, but that etcdctl ranks below --endpoints. The last two are for its v2 API.
+_WEAK_VARIABLES = ("ETCDCTL_DISCOVERY_SRV_NAME", "ETCDCTL_ENDPOINT", "ETCDCTL_PEERS")
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,6 +71,8 @@ class Settings:
 
     def options(self) -> dict[str, Any]:
         """The arguments for `trimaran.connect`. Prompts for the password if one is needed."""
+        from trimaran_client.remote.settings import KEEPALIVE_S_MIN  # only now: --help loads this module too
+
         name, password = credentials(self.user, self.password, "Password")
         return {
             "user": "" if self.auth_jwt_token else name,
@@ -78,7 +84,7 @@ class Settings:
             "verify": not self.insecure_skip_tls_verify,
             "dial_timeout_s": self.dial_timeout,
             "timeout_s": self.command_timeout,
-            "keepalive_interval_s": self.keepalive_time,
+            "keepalive_interval_s": max(self.keepalive_time, KEEPALIVE_S_MIN),
             "keepalive_timeout_s": self.keepalive_timeout,
             **({"send_bytes_max": self.max_request_bytes} if self.max_request_bytes else {}),
             **({"receive_bytes_max": self.max_recv_bytes} if self.max_recv_bytes else {}),
@@ -139,7 +145,7 @@ def global_options() -> list[click.Option]:
             "--keepalive-time",
             type=Duration(),
             default="2s",
-            help="Idle time after which the connection is checked with a ping.",
+            help="Idle time after which the connection is checked with a ping. Less than 6s counts as 6s.",
         ),
         _option("--keepalive-timeout", type=Duration(), default="6s", help="Timeout for a keepalive ping."),
         _option(
@@ -211,11 +217,33 @@ def command(
 def current_endpoints() -> tuple[str, ...]:
     """The endpoints of the running command, for code that has no `Settings`."""
     ctx = click.get_current_context(silent=True)
-    return _split(ctx.params.get(f"{_PREFIX}endpoints", "") if ctx else "")
+    return endpoint_list(ctx.params.get(f"{_PREFIX}endpoints", "") if ctx else "")
 
 
-def _split(endpoints: str) -> tuple[str, ...]:
-    return tuple(each.strip() for each in endpoints.split(",") if each.strip())
+def endpoint_list(text: str) -> tuple[str, ...]:
+    """Raises Failed."""
+    try:
+        return tuple(split_endpoints(text))
+    except ValueError as error:
+        raise Failed(str(error), next_step='write it as URL,URL or "URL","URL"') from error
+
+
+def _refuse_other_store(*, has_endpoints: bool) -> None:
+    """Raises Failed for an unsupported variable with which etcdctl would use another store than this command."""
+    if os.environ.get("ETCDCTL_API") == "2":
+        raise Failed("ETCDCTL_API=2 selects etcd's v2 keys, which are not supported", EXIT_BAD_ARGS, "unset it")
+    variables = ["ETCDCTL_DISCOVERY_SRV"]  # in etcdctl, it overrides even --endpoints
+    if not has_endpoints:
+        variables += _WEAK_VARIABLES
+    for variable in variables:
+        if os.environ.get(variable):
+            step = "unset it, and list the cluster's members in --endpoints or ETCDCTL_ENDPOINTS"
+            raise Failed(f"{variable} is set, but is not supported", EXIT_BAD_ARGS, step)
+
+
+def _is_given(ctx: click.Context, name: str) -> bool:
+    source = ctx.get_parameter_source(_PREFIX + name)
+    return source is not None and source is not click.core.ParameterSource.DEFAULT
 
 
 def _settings(given: dict[str, Any], ctx: click.Context) -> Settings:
@@ -223,7 +251,6 @@ def _settings(given: dict[str, Any], ctx: click.Context) -> Settings:
         raise Failed("unsupported output format", EXIT_BAD_FEATURE, f"--write-out must be one of {', '.join(FORMATS)}")
     for each in ("debug", "insecure_discovery"):
         del given[each]
-    endpoints = _split(given.pop("endpoints"))
-    source = ctx.get_parameter_source(f"{_PREFIX}command_timeout")
-    chosen = source is not None and source is not click.core.ParameterSource.DEFAULT
-    return Settings(endpoints=endpoints, command_timeout_given=chosen, **given)
+    _refuse_other_store(has_endpoints=_is_given(ctx, "endpoints"))
+    endpoints = endpoint_list(given.pop("endpoints"))
+    return Settings(endpoints=endpoints, command_timeout_given=_is_given(ctx, "command_timeout"), **given)

@@ -12,7 +12,8 @@ import click
 
 from trimaran.api import messages as pb
 from trimaran.api.errors import ApiError
-from trimaran_cli.ctl.calls import Caller, ask, call, run_short, whole_client
+from trimaran.file_status import seems
+from trimaran_cli.ctl.calls import Caller, ask, call, find_endpoint, run_short, whole_client
 from trimaran_cli.ctl.exits import bad_args
 from trimaran_cli.ctl.flags import Settings, command
 from trimaran_cli.ctl.get import is_serializable
@@ -103,7 +104,7 @@ def remove(settings: Settings, words: tuple[str, ...]) -> None:
 
     _change(settings, _only(words), "Remove", pb.MemberRemoveRequest(), pb.MemberRemoveResponse, "removed from")
     certificate = Path(os.path.expanduser(settings.cert))
-    if certificate.name == "root.crt" and is_profile(certificate.parent):
+    if certificate.name == "root.crt" and seems(is_profile, certificate.parent):
         click.echo(_REJOINS, err=True)
 
 
@@ -124,6 +125,14 @@ def promote(settings: Settings, words: tuple[str, ...]) -> None:
     _change(settings, _only(words), "Promote", pb.MemberPromoteRequest(), pb.MemberPromoteResponse, "promoted in")
 
 
+async def _endpoint_for_promotion(client: Caller, settings: Settings) -> str | None:
+    """A voter with a leader. Unlike other calls, a promotion is not safe to repeat after "no leader" (retrying.py)."""
+    if len(settings.endpoints) < 2:
+        return None
+    found = await find_endpoint(client, settings, lambda status: status.leader != 0 and not status.isLearner)
+    return None if found is None else found[0]
+
+
 def _only(words: tuple[str, ...]) -> str:
     if len(words) != 1:
         bad_args(_NO_ID)
@@ -135,7 +144,8 @@ def _change(settings: Settings, word: str, verb: str, request: _Request, kind: t
 
     async def work(client: Caller) -> _Changed:
         request.ID = await find_member(client, word)
-        return await call(client, f"Cluster/Member{verb}", request, kind)
+        endpoint = await _endpoint_for_promotion(client, settings) if verb == "Promote" else None
+        return await call(client, f"Cluster/Member{verb}", request, kind, endpoint=endpoint)
 
     response = run_short(settings, work)
     line = f"Member {request.ID:16x} {done} cluster {response.header.cluster_id:16x}"

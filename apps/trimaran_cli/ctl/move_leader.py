@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from trimaran.api import messages as pb
-from trimaran_cli.ctl.calls import call
+from trimaran_cli.ctl.calls import call, find_endpoint
 from trimaran_cli.ctl.exits import EXIT_BAD_ARGS, Failed, bad_args
 from trimaran_cli.ctl.flags import Settings, command
 from trimaran_cli.ctl.member_names import find_member
@@ -34,8 +34,8 @@ def move_leader(settings: Settings, words: tuple[str, ...]) -> None:
 
 async def _leader(settings: Settings, client: RemoteClient) -> tuple[str, int]:
     """The leader's URL and ID. Raises Failed if the leader is not one of the endpoints."""
-    for url in map(settings.url, settings.endpoints):
-        status = await call(client, "Maintenance/Status", pb.StatusRequest(), pb.StatusResponse, endpoint=url)
-        if status.leader == status.header.member_id:
-            return url, status.leader
-    raise Failed(f"no leader endpoint given at [{' '.join(settings.endpoints)}]", EXIT_BAD_ARGS)
+    found = await find_endpoint(client, settings, lambda status: status.leader == status.header.member_id)
+    if found is None:
+        raise Failed(f"no leader endpoint given at [{' '.join(settings.endpoints)}]", EXIT_BAD_ARGS)
+    url, status = found
+    return url, status.leader

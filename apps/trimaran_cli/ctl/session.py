@@ -23,8 +23,6 @@ from trimaran_client.remote.endpoint import is_directory
 
 T = TypeVar("T")
 
-#: Servers close a connection that is pinged more often than every 5 s while they have nothing to send.
-_KEEPALIVE_S_MIN = 6.0
 _MESSAGE_BYTES_MAX = 2**31 - 1
 
 
@@ -68,11 +66,6 @@ def connected(settings: Settings, **changed: Any) -> connect:
 
         return Guest(urls, **options)
     return EtcdctlConnection(urls, **options)
-
-
-def for_long_calls(settings: Settings) -> Settings:
-    """Settings for a call that may be silent for minutes, and would have to start again on a new connection."""
-    return replace(settings, keepalive_time=max(settings.keepalive_time, _KEEPALIVE_S_MIN))
 
 
 def for_stored_values(settings: Settings) -> Settings:

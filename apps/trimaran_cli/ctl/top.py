@@ -24,7 +24,7 @@ from trimaran_cli.ctl.flags import Settings, command
 from trimaran_cli.ctl.grammar import flag
 from trimaran_cli.ctl.printer import emit, show_json, unsupported
 from trimaran_cli.ctl.printer_keys import printable
-from trimaran_cli.ctl.session import for_long_calls, run, until_signal
+from trimaran_cli.ctl.session import run, until_signal
 from trimaran_cli.ctl.terminal import until_quit_key
 from trimaran_cli.ctl.top_view import MEASURES, TABLES, Report, Screen, View
 from trimaran_cli.values import Duration
@@ -92,7 +92,7 @@ def top(
     view = View(by, sort or "work", limit or (_TABLE_ROWS if by else _OVERVIEW_ROWS))
     request = pb.TopRequest(milliseconds=round(interval * 1000), depth=depth, limit=limit or _TABLE_ROWS)
     display = _Display(settings, view, redraws=not once and settings.write_out == "simple" and _is_terminal())
-    patient = replace(for_long_calls(settings), command_timeout=settings.command_timeout + interval)
+    patient = replace(settings, command_timeout=settings.command_timeout + interval)
     if once:
         display.show(run(patient, lambda client: diagnose(client, "Top", request, pb.TopResponse)))
     elif sys.stdout.isatty():  # in a pipeline, the keyboard may belong to a pager

@@ -12,7 +12,9 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 import trimaran
+from trimaran.file_status import is_file, seems
 from trimaran_host.shared.profile_script import ENDPOINTS, sets_endpoints, variables_of
+from trimaran_support.endpoint_lists import split_endpoints
 from trimaran_support.locations import path_mistake
 from trimaran_support.text import NotTextError, text_of
 
@@ -37,7 +39,7 @@ def read_profile(location: str) -> Profile:
         raise trimaran.ConfigError(f"invalid folder after {SCHEME}: {mistake}")
     # Links are kept, because a mounted secret is renewed by replacing them.
     file = Path(os.path.expanduser(text), FILE).absolute()
-    if file.parent.name == FILE and os.path.isfile(file.parent):
+    if file.parent.name == FILE and seems(is_file, file.parent):
         raise trimaran.ConfigError(f"{SCHEME} takes a profile's folder: remove /{FILE} from its end")
     try:
         values = variables_of(file, _text(file))
@@ -49,11 +51,15 @@ def read_profile(location: str) -> Profile:
             "has created, or a copy of it"
         ) from error
     files = {argument: str(file.parent / values[name]) for name, argument in _FILES.items() if values.get(name)}
-    if missing := [path for path in files.values() if not os.access(path, os.R_OK)]:
+    if missing := [path for path in files.values() if not os.access(path, os.R_OK)]:  # noqa: TID251 - it only refuses
         raise trimaran.ConfigError(
             f"{file} names {missing[0]}, which is missing, or which this user cannot read: copy the whole folder"
         )
-    if not (endpoints := [each.strip() for each in values.get(ENDPOINTS, "").split(",") if each.strip()]):
+    try:
+        endpoints = split_endpoints(values.get(ENDPOINTS, ""))
+    except ValueError as error:
+        raise trimaran.ConfigError(f"{file}: {ENDPOINTS} has {error}") from error
+    if not endpoints:
         raise trimaran.ConfigError(f"{file} is not a client profile: it does not set {ENDPOINTS}")
     # As in etcdctl, certificates imply TLS.
     urls = [f"https://{each}" if files and "://" not in each else each for each in endpoints]
@@ -61,8 +67,9 @@ def read_profile(location: str) -> Profile:
 
 
 def is_profile(folder: Path) -> bool:
-    with suppress(OSError, NotTextError):
-        return (folder / FILE).is_file() and sets_endpoints(_text(folder / FILE))
+    """False for a folder that this user may not read. Raises OSError."""
+    with suppress(PermissionError, NotTextError):
+        return is_file(folder / FILE) and sets_endpoints(_text(folder / FILE))
     return False
 
 

@@ -82,6 +82,7 @@ class Discovery(NamedTuple):
 
     def _client(self) -> connect:
         from trimaran_client.remote.connecting import EtcdctlConnection
+        from trimaran_client.remote.settings import KEEPALIVE_S_MIN
 
         flags = self.flags
         name, _, password = flags["user"].partition(":")
@@ -98,7 +99,7 @@ class Discovery(NamedTuple):
                 verify=not flags["insecure_skip_tls_verify"],
                 dial_timeout_s=flags["dial_timeout"],
                 timeout_s=flags["request_timeout"],
-                keepalive_interval_s=flags["keepalive_time"],
+                keepalive_interval_s=max(flags["keepalive_time"], KEEPALIVE_S_MIN),
                 keepalive_timeout_s=flags["keepalive_timeout"],
             )
         except (ValueError, OSError) as error:

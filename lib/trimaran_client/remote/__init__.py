@@ -15,6 +15,7 @@ link.py               one open connection: reading, sending, keepalive
 calls.py              running calls on a link, and their errors
 channel.py            one endpoint: calls and streams over a link, which is opened when needed
 retrying.py           decides which failed calls may be retried (pure)
+leader_need.py        decides which calls of a command ask for a member with a leader (pure)
 balancer.py           chooses the endpoint: round-robin, without those that fail or lag
 tokens.py             a user's token: requested, stored, renewed
 thread_connection.py  a connection on which the calling thread does its own I/O

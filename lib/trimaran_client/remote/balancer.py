@@ -186,6 +186,10 @@ class Balancer:
     def all_tried(self, tried: Collection[Subchannel]) -> bool:
         return all(sub in tried for sub in self._subchannels if sub.channel.connected)
 
+    def reaches_only(self, subs: Collection[Subchannel]) -> bool:
+        """Whether all other endpoints have failed to connect. One whose first dial is still running has not."""
+        return all(sub in subs or sub.error is not None for sub in self._subchannels)
+
     def _unreachable(self) -> ApiError:
         if len(self._subchannels) == 1 and self._subchannels[0].error is not None:
             return self._subchannels[0].error

@@ -24,6 +24,7 @@ from trimaran_client.remote.channel import Channel, ChannelStream, Metadata
 from trimaran_client.remote.cluster_check import ClusterCheck
 from trimaran_client.remote.endpoint import ServerEndpoint, parse_endpoint
 from trimaran_client.remote.failures import NotSent
+from trimaran_client.remote.leader_need import HAS_LEADER, LeaderNeed, leader_need
 from trimaran_client.remote.retrying import (
     PERSISTENT_STREAMS,
     READ_ONLY,
@@ -103,6 +104,8 @@ class RemoteCaller:
         self.find_outage: Callable[[], str] = lambda: ""
         #: Whether the program has called `set_endpoints`.
         self.has_own_endpoints = False
+        #: Whether calls avoid a member without a leader even before its status is known; see leader_need.py.
+        self.seeks_leader = False
         self._closed = False
         self._login_lock = anyio.Lock()
         self._is_replacing_token = False
@@ -139,7 +142,7 @@ class RemoteCaller:
     def metadata(self, *, require_leader: bool, is_login: bool = False) -> Metadata:
         """Build a call's metadata. The login itself (`is_login`) is sent without the token."""
         found = (*self._metadata, *self.tokens.metadata(is_login=is_login))
-        return (*found, ("hasleader", "true")) if require_leader else found
+        return (*found, HAS_LEADER) if require_leader else found
 
     # -- calls
 
@@ -159,7 +162,7 @@ class RemoteCaller:
         def send(channel: Channel, metadata: Metadata, timeout_s: float | None) -> Awaitable[bytes]:
             return channel.unary(path, request, metadata, timeout_s, response_bytes_max, read_only=read_only)
 
-        return await _Attempts(self, path, send, options, read_only).run(endpoint)
+        return await _Attempts(self, path, send, options, read_only, request=request).run(endpoint)
 
     async def attempt(
         self,
@@ -254,7 +257,7 @@ class RemoteCaller:
         def send(channel: Channel, metadata: Metadata, timeout_s: float | None) -> Awaitable[bytes]:
             return channel.unary(AUTHENTICATE, request, metadata, timeout_s)
 
-        attempts = _Attempts(self, AUTHENTICATE, send, _NO_OPTIONS, True, is_login=True)
+        attempts = _Attempts(self, AUTHENTICATE, send, _NO_OPTIONS, True, request=request, is_login=True)
         return str(pb.AuthenticateResponse.FromString(await attempts.run(None)).token)
 
     # -- streams
@@ -296,10 +299,13 @@ class _Attempts(Generic[T]):
         "_in_flight",
         "_is_login",
         "_last",
+        "_leader_need",
+        "_leaderless",
         "_operation",
         "_options",
         "_path",
         "_read_only",
+        "_request",
         "_tokens_refused",
         "_unreachable_since",
         "timeout_s",
@@ -313,6 +319,7 @@ class _Attempts(Generic[T]):
         options: CallOptions,
         read_only: bool,
         *,
+        request: bytes = b"",
         is_login: bool = False,
     ) -> None:
         self._caller = caller
@@ -320,7 +327,11 @@ class _Attempts(Generic[T]):
         self._operation = operation
         self._options = options
         self._read_only = read_only
+        self._request = request
         self._is_login = is_login
+        self._leader_need = LeaderNeed.NONE
+        #: The endpoints that have refused this call because they had no leader.
+        self._leaderless: tuple[Subchannel, ...] = ()
         now = SYSTEM.monotonic()
         timeout_s = min(inf if options.timeout_s is None else options.timeout_s, max(CALL_DEADLINE.get() - now, 0.0))
         self.timeout_s = timeout_s
@@ -355,6 +366,8 @@ class _Attempts(Generic[T]):
     async def _run(self, url: str | None) -> T:
         balancer = self._caller.balancer
         alone = None if url is None else self._caller.channel_to(url)
+        if self._caller.seeks_leader and url is None and len(balancer.endpoints) > 1:
+            self._leader_need = leader_need(self._path, self._request)
         tried: set[Subchannel] = set()
         while True:
             self._caller.check()
@@ -378,6 +391,7 @@ class _Attempts(Generic[T]):
             except ApiError as error:
                 if sub is not None:
                     balancer.report(sub, error)
+                    self._note_refusal(sub, error)
                 await self._handle_error(error, token)
                 if isinstance(error, NotSent) and sub is None:
                     await self._wait_for_anyone(error)
@@ -390,8 +404,17 @@ class _Attempts(Generic[T]):
                 tried.clear()
                 await self._pause()
 
+    def _note_refusal(self, sub: Subchannel, error: ApiError) -> None:
+        """A call that only prefers a leader stops asking for one when no endpoint is left that may have one."""
+        if self._leader_need is not LeaderNeed.PREFERRED:
+            return
+        if isinstance(error, errors.NoLeader | errors.NotSupportedForLearner):
+            self._leaderless += (sub,)
+        if self._caller.balancer.reaches_only(self._leaderless):
+            self._leader_need = LeaderNeed.NONE
+
     async def _try(self, channel: Channel) -> T:
-        require_leader = self._options.require_leader
+        require_leader = self._options.require_leader or self._leader_need is not LeaderNeed.NONE
         metadata = self._caller.metadata(require_leader=require_leader, is_login=self._is_login)
         metadata = (*metadata, *CALL_METADATA.get())
         left_s = None if self._ends_at is None else max(self._ends_at - SYSTEM.monotonic(), 0.001)

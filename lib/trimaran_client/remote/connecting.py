@@ -311,6 +311,11 @@ class EtcdctlConnection(connect):
 
     _allows_http = True
 
+    async def __aenter__(self) -> RemoteClient:
+        client = await super().__aenter__()
+        self._caller.seeks_leader = True
+        return client
+
 
 async def reject_old(client: RemoteClient) -> None:
     """Raises OldCluster if a reachable endpoint is too old; ApiError if no endpoint can be reached."""

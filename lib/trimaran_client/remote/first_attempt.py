@@ -1,7 +1,7 @@
 """The first attempt at each call of a short command, on the calling thread. Importing an event loop would cost far more.
 
-It never retries, waits or chooses among members. Whenever caller.py would, it raises NeedsLoop, and the command starts
-again with that. So a command may make reads here, and then at most one write.
+It never retries or waits, and stays with one member. Whenever caller.py would do more, it raises NeedsLoop, and the command
+starts again with that. So a command may make reads here, and then at most one write.
 """
 
 from __future__ import annotations
@@ -13,11 +13,13 @@ from trimaran.api import messages as pb
 from trimaran.api.errors import ApiError, DeadlineExceeded, StatusCode
 from trimaran.clock import monotonic
 from trimaran_client.remote.endpoint import parse_endpoint
+from trimaran_client.remote.leader_need import HAS_LEADER, LeaderNeed, leader_need
 from trimaran_client.remote.settings import ChannelSettings
 from trimaran_client.remote.thread_connection import ThreadConnection
 from trimaran_client.remote.thread_dialling import dial_here
 from trimaran_client.remote.tokens import AUTHENTICATE, ClientToken
 from trimaran_client.remote.unary import FirstResponse, UnaryResponse
+from trimaran_client.system import SYSTEM
 from trimaran_client.without_loop import NeedsLoop
 
 _KEEP_ALIVE: Final = "/etcdserverpb.Lease/LeaseKeepAlive"
@@ -27,7 +29,8 @@ class FirstAttempts:
     """Has the `call` of a backend. After `prepare`, each of those endpoints may be called from a thread of its own."""
 
     def __init__(self, urls: Sequence[str], settings: ChannelSettings, tokens: ClientToken, timeout_s: float) -> None:
-        self._urls = urls
+        # In a fixed order, a member that hangs would fail every repetition of the command too.
+        self._urls = SYSTEM.random.sample(urls, len(urls))
         self._settings = settings
         self._tokens = tokens
         self._timeout_s = timeout_s
@@ -47,7 +50,7 @@ class FirstAttempts:
         ends_at = monotonic() + self._timeout_s
         connection = self._connection(endpoint)
         await self._log_in()
-        return self._send(connection, path, request, ends_at)
+        return self._send(connection, path, request, ends_at, is_any_member=endpoint is None)
 
     def close(self) -> None:
         for connection in filter(None, self._connections.values()):
@@ -68,13 +71,18 @@ class FirstAttempts:
 
     async def _authenticate(self, name: str, password: str) -> str:
         request = pb.AuthenticateRequest(name=name, password=password).SerializeToString()
-        response = self._send(self._connection(None), AUTHENTICATE, request, monotonic() + self._timeout_s)
+        connection = self._connection(None)
+        response = self._send(connection, AUTHENTICATE, request, monotonic() + self._timeout_s, is_any_member=True)
         return pb.AuthenticateResponse.FromString(response).token
 
-    def _send(self, connection: ThreadConnection, path: str, request: bytes, ends_at: float) -> bytes:
+    def _send(
+        self, connection: ThreadConnection, path: str, request: bytes, ends_at: float, *, is_any_member: bool
+    ) -> bytes:
         if not connection.is_reusable or monotonic() >= ends_at:
             raise NeedsLoop
         metadata = self._tokens.metadata(is_login=path == AUTHENTICATE)
+        if is_any_member and len(self._urls) > 1 and leader_need(path, request) is not LeaderNeed.NONE:
+            metadata = (*metadata, HAS_LEADER)
         kind = FirstResponse if path == _KEEP_ALIVE else UnaryResponse
         outcome = connection.call(path, request, metadata, ends_at, kind)
         if isinstance(outcome, bytes):

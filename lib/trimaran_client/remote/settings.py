@@ -16,6 +16,10 @@ from trimaran_h2.requests import RequestEncoder
 if TYPE_CHECKING:
     import ssl
 
+#: Servers close a connection that is pinged more often than every 5 s while they have nothing to send. etcd's tools
+#: default to 2 s, and rely on their gRPC library to raise that.
+KEEPALIVE_S_MIN = 6.0
+
 
 @dataclass(frozen=True, slots=True)
 class ChannelSettings:
@@ -29,7 +33,7 @@ class ChannelSettings:
 
     tls: ssl.SSLContext | None = None
     dial_timeout_s: float = 5.0
-    keepalive_interval_s: float = 6.0
+    keepalive_interval_s: float = KEEPALIVE_S_MIN
     keepalive_timeout_s: float = 4.0
     send_bytes_max: int = 2 * MIB
     receive_bytes_max: int = 2**31 - 1

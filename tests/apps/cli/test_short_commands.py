@@ -11,15 +11,18 @@ from types import SimpleNamespace
 
 import pytest
 import trustme
+from click.testing import CliRunner
 
 import trimaran
 from tests import servers
 from tests.apps.cli import ctl
 from trimaran.api import errors
+from trimaran_cli import main
 from trimaran_cli.ctl import session
 from trimaran_client.remote import thread_dialling
 from trimaran_client.remote.failures import ConnectionLost
 from trimaran_client.remote.thread_connection import ThreadConnection
+from trimaran_client.system import SYSTEM
 
 pytestmark = pytest.mark.posix
 
@@ -106,6 +109,7 @@ def test_endpoint_that_is_down_is_skipped(member, restarts, monkeypatch):
 
 def test_silent_endpoint_is_left_to_the_whole_client(member, restarts, monkeypatch):
     monkeypatch.setattr(thread_dialling, "PATIENCE_S", 0.05)
+    monkeypatch.setattr(SYSTEM.random, "sample", lambda urls, _count: urls)
     with socket.create_server(("127.0.0.1", 0)) as silent:
         both = SimpleNamespace(url=f"127.0.0.1:{silent.getsockname()[1]},{member.url}")
         assert ctl.trimaran(both, "put", "silent", "1") == (0, "OK\n", "")
@@ -150,3 +154,46 @@ def test_password_is_asked_for_once_although_the_command_starts_again(member, re
     monkeypatch.setattr(ThreadConnection, "call", lambda *_: errors.NoLeader())
     outcome = ctl.trimaran(member, "put", "asked", "1", "--user=ada", stdin="secret\n")
     assert (outcome.code, (outcome.out + outcome.err).count("Password"), len(restarts)) == (0, 1, 1)
+
+
+def test_pings_are_never_more_frequent_than_servers_allow(member, monkeypatch):
+    def note(connection, *arguments):
+        intervals_s.append(connection._settings.keepalive_interval_s)
+        return call(connection, *arguments)
+
+    intervals_s, call = [], ThreadConnection.call
+    monkeypatch.setattr(thread_dialling, "PATIENCE_S", 60)
+    monkeypatch.setattr(ThreadConnection, "call", note)
+    for flags in ([], ["--keepalive-time=1ms"], ["--keepalive-time=30s"]):
+        assert ctl.trimaran(member, "put", "pinged", "1", *flags).code == 0
+    assert intervals_s == [6, 6, 30]
+
+
+@pytest.mark.parametrize("form", ['"{0}"', '"{0}","{0}"', '{0}, "{0}",\n'])
+def test_endpoints_may_be_quoted(member, form):
+    assert ctl.trimaran(SimpleNamespace(url=form.format(member.url)), "put", "quoted", "1") == (0, "OK\n", "")
+
+
+@pytest.mark.parametrize("form", ['"{0}', '"{0}"x', '"{0}"\n"{0}"'])
+def test_invalid_quotes_in_endpoints_are_reported(member, form):
+    outcome = ctl.trimaran(SimpleNamespace(url=form.format(member.url)), "get", "quoted")
+    assert (outcome.code, "invalid quotes" in outcome.err) == (1, True)
+
+
+@pytest.mark.parametrize(
+    ("name", "value", "overrides_endpoints"),
+    [
+        ("DISCOVERY_SRV", "prod.invalid", True),
+        ("API", "2", True),
+        ("DISCOVERY_SRV_NAME", "prod", False),
+        ("ENDPOINT", "prod.invalid:2379", False),
+        ("PEERS", "prod.invalid:2379", False),
+    ],
+)
+def test_variable_that_would_choose_another_store_is_refused(member, monkeypatch, name, value, overrides_endpoints):
+    variables = {f"ETCDCTL_{name}": value}
+    assert ctl.trimaran(member, "get", "k", **variables).code == (128 if overrides_endpoints else 0)
+    assert ctl.trimaran(member, "get", "k", **dict.fromkeys(variables, "")).code == 0
+    monkeypatch.setattr("trimaran_cli.ctl.get.run_short", lambda *_: pytest.fail("it would use the default endpoint"))
+    refused = CliRunner().invoke(main, ["get", "k"], env=variables | {"ETCDCTL_ENDPOINTS": None})
+    assert (refused.exit_code, f"ETCDCTL_{name}" in refused.stderr) == (128, True)
