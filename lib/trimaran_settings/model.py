@@ -207,7 +207,7 @@ class NodeSettings(_PythonOnly, total=False):
     discovery_dial_timeout: Annotated[Duration, Help("Timeout for connecting to --discovery-endpoints.", "2s")]
     discovery_request_timeout: Annotated[Duration, Help("Timeout for a discovery request.", "5s")]
     discovery_keepalive_time: Annotated[
-        Duration, Help("Idle time after which the discovery connection is checked with a ping.", "2s")
+        Duration, Help("Idle time after which the discovery connection is checked with a ping; at least 6s.", "2s")
     ]
     discovery_keepalive_timeout: Annotated[
         Duration, Help("How long to wait for a reply to a discovery keepalive ping.", "6s")
