@@ -62,6 +62,7 @@ def guest_settings(run: RunDirectory) -> Resolved:
         keeps_alarm=True,
         keeps_version=True,
         is_for_commands=True,
+        has_log_reader=BACKUP in record.protections,  # the program's next start archives the log
         has_earlier_clients=record.has_network,
     )
     return resolved._replace(config=config)

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
+from dataclasses import replace
 from typing import TYPE_CHECKING
 
 import trio
@@ -47,6 +48,8 @@ async def open_node(
     config = engine.configure(config, plugins, log)
     services = ServiceSet(config, plugins, log)
     tasks = open_tasks(config, plugins, log)
+    if any(each.plugin.reads_log for each in tasks):
+        config = replace(config, has_log_reader=True)
     async with PipelinePolicies(log).opened(config, plugins) as policies, opened_stores(config, plugins, log) as stores:
         if config.auto_tls or config.peer_auto_tls:
             from trimaran_server.self_signed import add_certificates

@@ -13,6 +13,7 @@ class RemoteLog:
 
     publish_kind = Kind.ARRIVE
     is_disk_low = False
+    unread_after: int | None = None
 
     def consensus_for(self, operation: str) -> Consensus:
         raise errors.not_by_hand(operation)

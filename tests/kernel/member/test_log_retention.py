@@ -111,3 +111,36 @@ def test_kept_log_is_bounded(sending, monkeypatch, bound, limit):
     for _ in range(200):
         sending.write(1, bytes(10))
         assert sending.raft.last_index - sending.raft.first_index < 51
+
+
+@pytest.fixture
+def alone():
+    """The log of a store with one member, whose reader has nothing yet."""
+    leader = Leader()
+    leader.machine = Machine(MemoryState())
+    leader.machine.bootstrap([MemberInfo(1, "m1", ())], 1)
+    leader.log.unread_after = 0
+    leader.pass_time(30, responding=[2])  # so the log is not kept for member 3
+    return leader
+
+
+def test_lone_member_truncates_only_what_its_reader_has(alone):
+    alone.write(30)
+    assert alone.raft.first_index == 1
+    alone.log.unread_after = 20
+    alone.write(30)
+    assert alone.raft.first_index == 21
+
+
+@pytest.mark.parametrize("bound", ["UNREAD_BYTES_MAX", "UNREAD_ENTRIES_MAX"])
+def test_log_does_not_grow_for_a_reader_that_has_stopped(alone, bound, monkeypatch):
+    monkeypatch.setattr(replication, bound, 25)
+    for _ in range(100):
+        alone.write(1)
+        assert alone.raft.last_index - alone.raft.first_index <= 26
+
+
+def test_log_is_not_kept_for_a_reader_on_a_nearly_full_disk(alone):
+    alone.log.is_disk_low = True
+    alone.write(30)
+    assert alone.raft.first_index > 15

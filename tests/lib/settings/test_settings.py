@@ -147,7 +147,7 @@ def test_no_setting_exists_in_one_form_only():
         "write_gate",
         "before_creation",
     }
-    derived |= {"keeps_history", "keeps_alarm", "keeps_version"}
+    derived |= {"keeps_history", "keeps_alarm", "keeps_version", "has_log_reader"}
     assert node_fields - targets == {"learner_policy", "plugin_options", *derived}
     assert PYTHON_ONLY - node_fields == {"config_file"}
 

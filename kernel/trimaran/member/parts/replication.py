@@ -24,6 +24,10 @@ LOG_BYTES_MAX_ALONE: Final = 4 * 1024 * 1024
 #: Up to this size, a leader keeps the entries that a member needs while it catches up, also after a snapshot.
 KEPT_BYTES_MAX = 256 * 1024 * 1024
 KEPT_ENTRIES_MAX = 1_000_000
+#: Up to this size, a single member keeps the entries that its backup lacks, so that a restart leaves no gap. It is what
+#: the journal loads at a start.
+UNREAD_BYTES_MAX = 32 * 1024 * 1024
+UNREAD_ENTRIES_MAX = 100_000
 
 
 class Replication(Protocol):
@@ -31,6 +35,8 @@ class Replication(Protocol):
     publish_kind: Kind
     #: Set by the runtime: the log must not grow for the sake of other members.
     is_disk_low: bool
+    #: The index after which a reader of the log, such as the backup, still needs the entries. None without a reader.
+    unread_after: int | None
 
     def consensus_for(self, operation: str) -> Consensus:
         """The consensus, for an operation that needs one. Otherwise raises an ApiError that includes `operation`."""
@@ -65,6 +71,7 @@ class LocalLog:
         assert consensus is not None, "a shared log has its own Replication"
         self.publish_kind = Kind.PUBLISH
         self.is_disk_low = False
+        self.unread_after: int | None = None
         self._consensus: Consensus = consensus
         self._config = config
         self.size_bytes = consensus.tail_bytes()
@@ -99,11 +106,29 @@ class LocalLog:
                 return None  # a single entry is larger than the part to keep
         else:
             return None
+        if alone and not self.is_disk_low:
+            index = self._needed_by_reader(index)
+            if index < consensus.first_index:
+                return None
         kept = index if self.is_disk_low else self._needed_by_others(index)
         is_within_bounds = self.size_bytes <= KEPT_BYTES_MAX and behind <= KEPT_ENTRIES_MAX
         if kept < index and kept - consensus.first_index + 1 < self._config.snapshot_count and is_within_bounds:
             return None  # too little to be worth a sync
         return kept, consensus.term_at(kept)
+
+    def _needed_by_reader(self, index: int) -> int:
+        """The highest index up to `index` after which the log has all that its reader still needs.
+
+        A reader that is too far behind does not count, because the log must not grow while a backup is unreachable.
+        """
+        unread_after, consensus = self.unread_after, self._consensus
+        if unread_after is None or unread_after < consensus.first_index - 1:
+            return index
+        if self.size_bytes > UNREAD_BYTES_MAX and unread_after < consensus.index_before(UNREAD_BYTES_MAX):
+            return index
+        if consensus.applied - unread_after > UNREAD_ENTRIES_MAX:
+            return index
+        return min(index, unread_after)
 
     def _needed_by_others(self, index: int) -> int:
         """The highest index up to `index` after which the log has all that responsive members still need.

@@ -167,6 +167,9 @@ class NodeConfig(SharedSettings):
     auto_repair: bool = True
     #: Whether a member without an encrypting wrapper may join an encrypted cluster.
     allow_plaintext_join: bool = False
+    #: The store has a task that reads its log, such as the backup, so a lone member keeps the entries that the task may
+    #: still need. No setting changes this.
+    has_log_reader: bool = False
 
     def __post_init__(self) -> None:
         if not self.authorization:

@@ -129,10 +129,14 @@ class ConsensusEngine:
             _remember(stores, identity, peers.incarnation)  # clears a mark of removal
         # If the records turn out to be damaged, a log that is still whole can rebuild them.
         is_unverified = stores.saved_index is not None and stores.saved_index.loaded is machine.store
-        if machine.conf_state.members() == (own_id,) and (contents.start_index or not is_unverified):
+        may_rebuild_state = is_unverified and not contents.start_index
+        is_alone = machine.conf_state.members() == (own_id,)
+        if is_alone and not may_rebuild_state and not config.has_log_reader:
             contents = await _truncate_applied(contents, machine, stores)
         self._consensus = _open_consensus(resources, own_id, contents, machine)
         member = await start_member(resources, self._consensus, machine)
+        if config.has_log_reader:  # it may lack any of the entries, until it says which it has
+            member.replication.unread_after = contents.start_index
         await end_repair(stores)
         return member
 

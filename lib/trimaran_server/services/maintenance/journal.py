@@ -123,7 +123,11 @@ class Journal:
                 deadline = min(deadline, member.host.now() + query.linger_s)
             yield later(member, 0.0)  # at the next tick
         report: Report = yield from self._report(call, query)
-        parts, block = self._recent.after(after.index, READ_BYTES) if report.link is Link.CONTINUES else ([], None)
+        parts: list[bytes | bytearray] = []
+        block = None
+        if report.link is Link.CONTINUES:
+            member.replication.unread_after = after.index  # a reader continues from what it has stored
+            parts, block = self._recent.after(after.index, READ_BYTES)
         if block is not None and (block.last_index < report.reached.index or query.is_local):
             # Later entries may exist, so the time is not the present.
             last = block.entry(block.last_index)

@@ -14,6 +14,7 @@ import trimaran
 from tests.apps.host.shared.hosts import guest, has_host, holding, hosts, refusal, until
 from tests.compatibility.released.released_build import previous_release
 from tests.lib.client.embedded.programs import DEADLINE_S
+from tests.plugins.tasks.backup.live import archived, archiving, metrics
 from tests.servers import child_environment
 from trimaran import errors, open_node_blocking, open_store_blocking
 from trimaran_host.shared.guest import Guest
@@ -189,3 +190,17 @@ def test_closed_store_with_a_backup_allows_only_reads_and_locks(tmp_path):
             with pytest.raises(errors.ApiError, match="its backup would lack this write"):
                 write()
         assert [kv.key for kv in client.get_prefix("")] == [b"k", b"leased"]
+
+
+@pytest.mark.long
+def test_command_on_a_closed_store_leaves_no_gap_in_its_backup(tmp_path):
+    data, url = tmp_path / "data", tmp_path / "backup"
+    with archiving(data, url) as store:
+        archived(url)
+        for _ in range(3):  # enough for a start to truncate the log
+            store.put("k", bytes(900_000), lease=store.lease_grant(3600).id)
+    command(data, "lock nightly -- true")
+    with archiving(data, url) as store:
+        store.put("k", b"last")
+        assert len(archived(url).ranges) == 1
+        assert metrics(store)["gaps_total"] == 0

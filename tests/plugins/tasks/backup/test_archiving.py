@@ -154,6 +154,42 @@ def test_snapshot_after_an_outage_does_not_wait_for_the_backoff(tmp_path, url, c
         assert metrics(node)["gaps_total"] == 1
 
 
+def continues_without_a_gap(tmp_path, url, data_dir):
+    with archiving(data_dir, url) as node:
+        node.put("last", b"v")
+        assert len(archived(url).ranges) == 1
+        assert metrics(node)["gaps_total"] == 0
+        state = observed(node)
+    assert restored(url, tmp_path / "restored") == state
+
+
+@pytest.mark.parametrize(
+    ("value_bytes", "settings"),
+    [(900_000, {}), (1, {"snapshot_count": 1, "snapshot_catchup_entries": 0})],
+    ids=["truncation at the start", "truncation at the stop"],
+)
+def test_clean_restart_leaves_no_gap_although_the_stop_logs_a_checkpoint(tmp_path, url, value_bytes, settings):
+    with archiving(tmp_path / "data", url, **settings) as node:
+        archived(url)
+        lease = node.lease_grant(3600)
+        for _ in range(3):
+            node.put("k", bytes(value_bytes), lease=lease.id)
+        archived(url)
+    continues_without_a_gap(tmp_path, url, tmp_path / "data")
+
+
+def test_restarts_leave_no_gap_while_the_destination_fails(tmp_path, url, monkeypatch):
+    with archiving(tmp_path / "data", url):
+        archived(url)
+    with monkeypatch.context() as patch:
+        patch.setattr(directory, "RESERVE_BYTES", 2**60)
+        for _ in range(2):
+            with archiving(tmp_path / "data", url) as node:
+                for _ in range(6):  # more than a lone member keeps without a backup
+                    node.put("k", bytes(900_000))
+    continues_without_a_gap(tmp_path, url, tmp_path / "data")
+
+
 def test_failed_snapshot_is_not_repeated_whenever_the_changes_resume(tmp_path, url, caplog, monkeypatch):
     monkeypatch.setattr("trimaran_backup.reviews._retry_delay_s", lambda *_: 3600)
     caplog.set_level("INFO", "trimaran")
