@@ -49,6 +49,7 @@ from trimaran_host.starting.logs import node_logger
 from trimaran_host.starting.program import run_node
 from trimaran_host.starting.sequence import has_other_members, is_alone, may_have_peers, optional_observers
 from trimaran_host.succession import succeed
+from trimaran_server.shared_log.cache_directory import HOST_CACHE
 from trimaran_settings.keywords import Resolved, resolve
 from trimaran_settings.model import LOG_LEVELS
 from trimaran_support.draining import drain_all
@@ -203,7 +204,7 @@ class _Host:
         def open_node(config: NodeConfig) -> AbstractAsyncContextManager[Node]:
             return run_node(None, log, lambda: resolved._replace(config=config), launcher)
 
-        async with open_with_cache(open_node, resolved.config, run.path / "cache", log) as node:
+        async with open_with_cache(open_node, resolved.config, run.data_dir / HOST_CACHE, log) as node:
             self._until_stop = serving
             self._watcher.is_member = lambda: is_clustered and not is_alone(node)
             gc.freeze()

@@ -2,6 +2,7 @@
 
 The program has not asked for the cache, so a disk that cannot hold it must not stop the store: the host then runs in
 memory. Only a host gets one, because a cache has a lock, and nothing else ensures one member for each directory.
+A cache is deleted only after the node has opened: until the log is known to have the store, it may be the last copy.
 """
 
 from __future__ import annotations
@@ -31,16 +32,16 @@ async def open_with_cache(open_node: Open, config: NodeConfig, path: Path, log: 
     """Open the node with a cache at `path` if it should have one, and can."""
     async with AsyncExitStack() as stack:
         if not _wants_cache(config):
+            node = await stack.enter_async_context(open_node(config))
             if path != config.state_cache_dir:  # an earlier host may have left a copy of the data
                 _delete(path, log)
-            node = await stack.enter_async_context(open_node(config))
         else:
             try:
                 _check(path)
                 node = await stack.enter_async_context(open_node(replace(config, state_cache_dir=path)))
             except (StorageError, NodeError, OSError) as error:
-                _delete(path, log)
                 node = await stack.enter_async_context(open_node(config))  # fails too if the cache was not the cause
+                _delete(path, log)
                 next_step = f"this host keeps the state in memory; the next one tries {path} again"
                 log.warning("state_cache_skipped", reason=str(error), next_step=next_step)
         yield node

@@ -16,7 +16,7 @@ from typing import Final
 
 from trimaran.disk.datadir import make_dirs
 from trimaran.disk.forks import release_in_children
-from trimaran.disk.listing import names_in
+from trimaran.disk.listing import matching, names_in
 from trimaran.file_status import exists, is_dir, is_symlink
 from trimaran.flock import try_lock, unlock
 from trimaran.hooks.storage import StorageError, StorageForeignError, StorageLockedError
@@ -25,7 +25,14 @@ from trimaran.hooks.storage import StorageError, StorageForeignError, StorageLoc
 FORMAT: Final = 3
 #: A file with this name in the store's directory makes the next start discard the cache.
 FAILED: Final = "failed"
+#: Where the host of a shared store keeps its cache, in the data directory.
+HOST_CACHE: Final = Path("trimaran.run", "cache")
 _STORE: Final = re.compile(r"trimaran-state-(\d+)-[0-9a-f]{16}")
+
+
+def has_cache(path: Path) -> bool:
+    """Whether the directory has a cache, even a damaged one or that of another release. Needs no lock. Raises OSError."""
+    return any(_STORE.fullmatch(each.name) for each in matching(path, "*"))
 
 
 class CacheDirectory:

@@ -24,6 +24,10 @@ from trimaran_server.shared_log.progress import Progress, objection
 _CHECK_S: Final = 1.0
 
 
+class UnusableCacheError(Exception):
+    """The cache cannot be continued. Its `__cause__` says why."""
+
+
 async def resume(
     cache: StateCache,
     stores: Stores,
@@ -32,7 +36,10 @@ async def resume(
     first_index: int,
     log: Logger,
 ) -> tuple[Machine, Progress] | None:
-    """The cached state, if it belongs to this log at `first_index` or later. Raises SharedLogError from `read`."""
+    """The cached state; None if the cache is empty.
+
+    Raises UnusableCacheError unless it belongs to this log at `first_index` or later, and SharedLogError from `read`.
+    """
     try:
         progress = await stores.state_worker.run(cache.open)
         if progress is None:
@@ -46,12 +53,15 @@ async def resume(
     except SharedLogError:  # not a fault of the cache
         raise
     except Exception as error:  # damaged files can cause any error, and the snapshot is always a safe fallback
-        log.warning("state_cache_discarded", path=str(cache.path), reason=str(error) or repr(error))
-        cache.was_damaged = isinstance(error, DAMAGE)
-        if cache.was_damaged:
-            log.error("state_damaged", reason=str(error), next_step=REPAIR_ADVICE)
-        return None
+        raise UnusableCacheError from error
     return machine, progress
+
+
+def report_discarded(cache: StateCache, error: BaseException, log: Logger) -> None:
+    log.warning("state_cache_discarded", path=str(cache.path), reason=str(error) or repr(error))
+    cache.was_damaged = isinstance(error, DAMAGE)
+    if cache.was_damaged:
+        log.error("state_damaged", reason=str(error), next_step=REPAIR_ADVICE)
 
 
 async def _check_history(progress: Progress, read: Callable[[int], Awaitable[View]]) -> None:

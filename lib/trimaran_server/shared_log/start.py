@@ -1,6 +1,8 @@
 """Starts a member over a shared log: from its state cache if it has a valid one, otherwise from the log's snapshot.
 
 Every start creates a new member, with a new ID. The first one saves the first snapshot: the state without entries.
+Invariant: a start creates or deletes a cache only after it has loaded the snapshot. So a cache proves that there was
+a store, and it survives any start that finds none: it may be the last copy.
 """
 
 from __future__ import annotations
@@ -19,6 +21,7 @@ from trimaran.file_status import seems
 from trimaran.hooks.loader import Plugins, make_options
 from trimaran.hooks.log import Logger
 from trimaran.hooks.order import AwayError, Position, SharedLog, SharedLogError, SharedLogOptions, TimedLog, View
+from trimaran.hooks.storage import StorageError
 from trimaran.member.base.log_clock import LogClock
 from trimaran.member.base.steps import Steps, run
 from trimaran.member.member import Member
@@ -40,13 +43,14 @@ from trimaran.runtime.storage.wrappers import Wrappers
 from trimaran.state.dump import MAGIC, dump
 from trimaran.state.machine import Machine
 from trimaran_server.shared_log.cache import StateCache
+from trimaran_server.shared_log.cache_directory import HOST_CACHE, has_cache
 from trimaran_server.shared_log.core import ATTEND_S, SharedJobs, SharedOrder
 from trimaran_server.shared_log.exchange import SharedExchange
 from trimaran_server.shared_log.initial_state import FirstState
 from trimaran_server.shared_log.progress import Progress
 from trimaran_server.shared_log.replication import RemoteLog
 from trimaran_server.shared_log.responses import SocketPoller
-from trimaran_server.shared_log.resume import monitor, resume
+from trimaran_server.shared_log.resume import UnusableCacheError, monitor, report_discarded, resume
 from trimaran_server.shared_log.snapshot import LoadedSnapshot, load_snapshot
 
 T = TypeVar("T")
@@ -231,6 +235,7 @@ async def _first_state(
     job = partial(first_load, shared, stores.wrappers, resources.config, log)
     # A wrapper must see the snapshot and all later entries: that is how `encrypted` learns which keys the log needs.
     loaded = await _reached(worker, job, log) if stores.wrappers.formats else None
+    objection: BaseException | None = None
     if cache is not None:
 
         async def read(after: int) -> View:
@@ -238,13 +243,22 @@ async def _first_state(
             return await _reached(worker, partial(unwrapped.read, after), log)
 
         first_index = 0 if loaded is None else loaded.position.index
-        if resumed := await resume(cache, stores, shared.cluster_id, read, first_index, log):
-            if loaded is not None:
-                loaded.close()
-            return *resumed, "started_from_cache"
-        await stores.state_worker.run(partial(cache.create, resources.random.getrandbits(64)))
+        try:
+            if resumed := await resume(cache, stores, shared.cluster_id, read, first_index, log):
+                if loaded is not None:
+                    loaded.close()
+                return *resumed, "started_from_cache"
+        except UnusableCacheError as error:
+            objection = error.__cause__
     loaded = loaded or await _reached(worker, job, log)
     if cache is not None:
+        if objection is not None:
+            report_discarded(cache, objection, log)
+        try:
+            await stores.state_worker.run(partial(cache.create, resources.random.getrandbits(64)))
+        except StorageError:
+            loaded.close()
+            raise
         cache.installing = loaded.progress
     await stores.state_worker.run(partial(install_snapshot, stores, loaded))
     return await _installed_machine(stores, log), loaded.progress, "started_from_snapshot"
@@ -257,20 +271,35 @@ async def _installed_machine(stores: Stores, log: Logger) -> Machine:
     return machine
 
 
+def _require_no_other_store(config: NodeConfig) -> None:
+    """Raises ConfigError if there is evidence that the store is not new. Blocks."""
+    # The host's cache counts even if this member does not use it.
+    places = [each for each in (config.state_cache_dir, config.data_dir / HOST_CACHE) if each is not None]
+    try:
+        has_own_store = is_used(config.data_dir)
+        caches = [str(each) for each in dict.fromkeys(places) if has_cache(each)]
+    except OSError as error:
+        raise ConfigError(
+            f"no store is created in the shared log, because its directories cannot be checked: {error}"
+        ) from error
+    if has_own_store:
+        raise ConfigError(
+            f"no store is created in the shared log, because the data-dir {config.data_dir} has one: copy it with "
+            "`trimaran snapshot restore` (docs/growing.md#move-to-postgresql), or choose another data-dir"
+        )
+    if caches:
+        raise ConfigError(
+            f"the database has no store, but {caches[0]} has the cache of one, which may be its last copy: correct the "
+            "dsn or schema, or restore the store there first. For a new, empty store, such as after dropping the schema, "
+            f"delete {' and '.join(caches)}"
+        )
+    if config.before_creation is not None:
+        config.before_creation()
+
+
 def _create(shared: SharedLog, config: NodeConfig, log: Logger) -> None:
     """Save the first snapshot, unless there is evidence of another store. Blocks. Raises ConfigError."""
-    try:
-        if is_used(config.data_dir):
-            raise ConfigError(
-                f"no store is created in the shared log, because the data-dir {config.data_dir} has one: copy it with "
-                "`trimaran snapshot restore` (docs/growing.md#move-to-postgresql), or choose another data-dir"
-            )
-        if config.before_creation is not None:
-            config.before_creation()
-    except ConfigError:
-        if shared.read(0).term == 0:
-            raise
-        return  # another member was faster, and the backup may be its own
+    _require_no_other_store(config)
     is_created = shared.save(Position(0, 0, 0), dump(FirstState(shared.cluster_id)))
     # An operator starts a server explicitly. A program's member may start with any worker, before its data has been restored.
     if is_created and config.is_embedded:
@@ -285,9 +314,16 @@ def first_load(shared: SharedLog, wrappers: Wrappers, config: NodeConfig, log: L
     """The log's snapshot; a new log gets one first. Several members may do this at the same time. Blocks."""
     loaded = load_snapshot(shared, wrappers, config.state_cache_dir)
     if loaded is None:
+        refusal: ConfigError | None = None
         if shared.read(0).term == 0:  # otherwise it is reserved for a restore, or another member was faster
-            _create(shared, config, log)
+            try:
+                _create(shared, config, log)
+            except ConfigError as error:
+                refusal = error
+        # If another member was faster, the cache or the backup that caused the refusal may be its own.
         loaded = load_snapshot(shared, wrappers, config.state_cache_dir)
+        if loaded is None and refusal is not None:
+            raise refusal
     if loaded is None:
         raise SharedLogError(
             "a restore into the shared log has not finished: wait for it, or repeat it. For an empty cluster, choose "

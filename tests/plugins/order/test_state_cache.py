@@ -22,7 +22,7 @@ from trimaran_cipher.cipher import new_key
 from trimaran_cipher.key_file import KeyFile, write_key_file
 from trimaran_server.shared_log import start
 from trimaran_server.shared_log.batch import encode_batch
-from trimaran_server.shared_log.cache_directory import FORMAT
+from trimaran_server.shared_log.cache_directory import FORMAT, HOST_CACHE
 from trimaran_server.shared_log.core import SnapshotPace
 from trimaran_testing.recording import KeptLog
 
@@ -282,7 +282,8 @@ def test_deleting_the_cache_stops_a_running_member_before_it_can_save_a_wrong_sn
 def test_the_cache_of_another_cluster_is_discarded(site):
     site.run({"a": b"1"})
     site.shared = ThreadedLog(cluster_id=6)
-    assert site.run() == {}
+    content = site.run({"b": b"2"}, state_cache_dir=None)
+    assert site.run() == content
     assert site.discarded
 
 
@@ -482,7 +483,9 @@ def test_an_encrypted_cache_has_no_plaintext_and_follows_a_rotation(site, tmp_pa
 def test_a_cache_that_was_written_with_other_wrappers_is_discarded(site, tmp_path):
     site.run({"a": VALUE})
     site.shared = ThreadedLog()
-    assert site.run(**encrypted(tmp_path, new_key())) == {}
+    site.settings = encrypted(tmp_path, new_key())
+    site.run(state_cache_dir=None)
+    assert site.run() == {}
     assert "--wrappers" in site.discarded
     assert not any(VALUE in data for data in files_in(site.cache).values())
 
@@ -496,3 +499,62 @@ def test_the_quota_counts_about_as_much_with_a_cache_as_without(site):
             return (await node.maintenance.status()).db_size_in_use_bytes
 
     assert 0.9 < trio.run(used_bytes) / trio.run(partial(used_bytes, state_cache_dir=None)) < 1.4
+
+
+@pytest.mark.parametrize("damage", [None, "garbage", "newer release"])
+@pytest.mark.parametrize("is_encrypted", [False, True])
+def test_no_store_is_created_in_an_empty_log_beside_the_cache_of_one(site, tmp_path, is_encrypted, damage):
+    site.settings = encrypted(tmp_path, new_key()) if is_encrypted else {}
+    site.run({"a": VALUE})
+    if damage:
+        DAMAGE[damage](site.store)
+    database = (site.store / "state.db").read_bytes()
+    site.shared = ThreadedLog()
+    for _ in range(2):
+        with pytest.raises(ConfigError, match=f"has the cache of one.* delete {site.cache}$"):
+            site.run()
+        assert "state_cache_discarded" not in site.events
+    assert (site.store / "state.db").read_bytes() == database
+    shutil.rmtree(site.cache)
+    assert site.run() == {}
+
+
+def test_cache_of_a_host_stops_a_member_that_does_not_use_it(site, tmp_path):
+    site.run({"a": VALUE}, state_cache_dir=tmp_path / "member" / HOST_CACHE)
+    site.shared = ThreadedLog()
+    with pytest.raises(ConfigError, match="has the cache of one"):
+        site.run(data_dir=tmp_path / "member", state_cache_dir=None)
+
+
+def test_cache_survives_a_start_during_an_unfinished_restore(site):
+    site.run({"a": VALUE})
+    site.shared = ThreadedLog()
+    read = site.shared.log.read
+    site.shared.log.read = lambda after: read(after)._replace(term=1)  # as a restore reserves it
+    with pytest.raises(SharedLogError, match="has not finished"):
+        site.run()
+    assert VALUE in (site.store / "state.db").read_bytes()
+
+
+@pytest.mark.parametrize("step", ["_create", "install_snapshot"])
+def test_interrupted_first_start_does_not_stop_the_next(site, step, monkeypatch):
+    def fail(*_):
+        raise StorageError("interrupted")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(start, step, fail)
+        with pytest.raises(StorageError, match="interrupted"):
+            site.run()
+    assert site.run({"a": b"1"}) == {b"a": b"1"}
+
+
+def test_cache_of_a_faster_member_is_no_reason_to_refuse(site, tmp_path, monkeypatch):
+    create = start._create
+
+    def lose_the_race(shared, config, log):
+        create(shared, config, log)
+        (config.data_dir / HOST_CACHE / f"trimaran-state-{FORMAT}-{0:016x}").mkdir(parents=True)
+        create(shared, config, log)
+
+    monkeypatch.setattr(start, "_create", lose_the_race)
+    assert site.run({"a": b"1"}, data_dir=tmp_path / "member") == {b"a": b"1"}

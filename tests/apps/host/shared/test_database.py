@@ -1,6 +1,7 @@
 """A shared store in PostgreSQL behaves like one in a directory."""
 
 import os
+import shutil
 import signal
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
@@ -87,6 +88,21 @@ def test_storage_in_memory_means_no_cache(machine):
     with machine.open(storage="memory") as store:
         store.put("k", b"v")
     assert not machine.cached
+
+
+def test_dropped_schema_is_refused_until_the_cache_is_deleted(machine):
+    with machine.open() as store:
+        store.put("k", b"last copy")
+    machine.sql("DROP SCHEMA trimaran CASCADE")
+    [cache] = machine.data.glob("trimaran.run/cache/*")
+    (cache / "failed").touch()  # each of these hosts would run without it
+    for settings in ({}, {"storage": "memory"}):
+        with pytest.raises(ConfigError, match="has the cache of one"):
+            machine.open(**settings)
+        assert b"last copy" in machine.cached
+    shutil.rmtree(cache.parent)
+    with machine.open() as store:
+        assert store.get("k") is None
 
 
 def put_megabytes(store, count):
