@@ -294,6 +294,9 @@ class SpaceKeeper:
         member, quota_bytes = self._member, self._member.config.quota_bytes
         if not (member.config.compacts_when_full and member.store.is_nearly_full and quota_bytes > 0):
             return False
+        # The quota was lowered, or this is a restored store's. Only a write that can be made to fit may cost history.
+        if member.used_bytes >= quota_bytes:
+            return False
         # During a compaction, the store still has records that the estimate of the history has forgotten.
         if member.machine.compacting or not member.has_leader:
             return False

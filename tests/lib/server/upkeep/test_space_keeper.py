@@ -364,3 +364,12 @@ async def test_compaction_that_frees_nothing_is_not_repeated_without_writes(open
         compacted = (await idle(client)).store.compact_revision
         assert 0 < compacted < member.store.revision / 3
         assert (await idle(client)).store.compact_revision == compacted
+
+
+@pytest.mark.parametrize("quota", [QUOTA // 5, QUOTA // 2, QUOTA * 2 // 3])
+async def test_start_with_a_lower_quota_costs_no_history(opened, quota):
+    async with opened(auto_compaction_retention="24h") as client:
+        for number in range(30):
+            await client.put(f"k{number % 10}", VALUE)
+    async with opened(auto_compaction_retention="24h", quota_backend_bytes=quota) as client:
+        assert (await idle(client)).store.compact_revision < 0
