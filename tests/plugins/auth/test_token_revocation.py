@@ -84,12 +84,12 @@ def test_token_that_only_another_member_knows_is_revoked(guarded):
     assert statuses(guarded, "missed") == [INVALID] * 3
 
 
-def signed(guarded, name, ttl_s=60, signature="signature"):
-    """A JSON Web Token of the user u that all members accept."""
+def signed(guarded, name, ttl_s=60, signature="signature", user="u"):
+    """A JSON Web Token that all members accept."""
     claims = {"jti": name, "exp": int(guarded.cluster.leader.member.host.unix_time()) + ttl_s}
     token = f"eyJ.{urlsafe_b64encode(json.dumps(claims).encode()).decode().rstrip('=')}.{signature}"
     for port in guarded.ports.values():
-        port.given[token] = ("u", 1)
+        port.given[token] = (user, 1)
     return token
 
 
@@ -118,6 +118,7 @@ def test_revoked_token_is_not_accepted_as_a_password():
 
 def test_signed_tokens_stay_revoked_until_they_expire_and_only_then_make_room(monkeypatch):
     monkeypatch.setattr(token_revocation, "REVOKED_MAX", 2)
+    monkeypatch.setattr(token_revocation, "_FEW_TOKENS", 1)
     guarded = GuardedCluster()
     leader = guarded.cluster.leader
     lasting, expiring, last = signed(guarded, "a", 3600), signed(guarded, "b", -280), signed(guarded, "c", 3600)
@@ -128,6 +129,15 @@ def test_signed_tokens_stay_revoked_until_they_expire_and_only_then_make_room(mo
     guarded.cluster.run(20)
     assert ask(guarded, leader, last, REVOKE_PATH).status == OK
     assert statuses(guarded, lasting) + statuses(guarded, last) == [INVALID] * 6
+
+
+def test_user_who_fills_the_list_of_signed_tokens_blocks_no_other_logout(monkeypatch):
+    monkeypatch.setattr(token_revocation, "REVOKED_MAX", 2)
+    monkeypatch.setattr(token_revocation, "_FEW_TOKENS", 1)
+    guarded = GuardedCluster()
+    tokens = [*(signed(guarded, name) for name in "abc"), *(signed(guarded, name, user="root") for name in "de")]
+    revoked = [ask(guarded, guarded.cluster.leader, token, REVOKE_PATH).status == OK for token in tokens]
+    assert revoked == [True, True, False, True, False]
 
 
 def test_token_of_another_kind_is_refused_with_the_reason():

@@ -35,6 +35,8 @@ REVOKE_PATH: Final = "/trimaran.Tokens/Revoke"
 RESEND_S: Final = 2.0
 #: How many revocations a member remembers that all have confirmed, how many others, and how many of signed tokens.
 REVOKED_MAX: Final = 1_024
+#: A user with fewer revoked signed tokens may add to twice that limit.
+_FEW_TOKENS: Final = 16
 _FULL: Final = "trimaran: too many logouts wait for a member that is down; this token stays valid until it expires"
 _FULL_OF_SIGNED: Final = "trimaran: too many signed tokens are revoked; this token stays valid until it expires"
 _UNKNOWN_KIND: Final = "trimaran: this kind of token cannot be revoked; it stays valid until it expires"
@@ -70,7 +72,7 @@ class TokenRevocation:
         token = token_of(call.outer)
         user = callers.token_principal(token, call.peer).name  # raises for an invalid token
         if callers.port.resolve_local(token) is None:
-            revoked = self._entries_of_signed(token)
+            revoked = self._entries_of_signed(token, user)
         elif len(self._local_digests()) - len(self._confirmed_by_all()) >= REVOKED_MAX:
             raise StatusError(StatusCode.RESOURCE_EXHAUSTED, _FULL)
         else:
@@ -79,13 +81,17 @@ class TokenRevocation:
         unconfirmed = yield partial(self._announce, revoked)
         reply_now(call, RevokeTokenResponse(unconfirmed=unconfirmed))
 
-    def _entries_of_signed(self, token: str) -> dict[str, str]:
+    def _entries_of_signed(self, token: str, user: str) -> dict[str, str]:
         """Raises ApiError. A full list refuses the logout, because dropping an entry would make its token valid again."""
-        entries = signed_revocations.entries_of(token)
+        entries = signed_revocations.entries_of(token, user)
         if entries is None:
             raise StatusError(StatusCode.FAILED_PRECONDITION, _UNKNOWN_KIND)
-        count = sum(map(signed_revocations.is_signed, self._callers.revoked.values()))
-        if count >= REVOKED_MAX * signed_revocations.ENTRIES_PER_TOKEN:
+        owners = filter(signed_revocations.is_signed, self._callers.revoked.values())
+        users = Counter(map(signed_revocations.user_of, owners))
+        # One user who fills the list must not keep all others from logging out.
+        has_few = users[user] < _FEW_TOKENS * signed_revocations.ENTRIES_PER_TOKEN
+        tokens_max = 2 * REVOKED_MAX if has_few else REVOKED_MAX
+        if users.total() >= tokens_max * signed_revocations.ENTRIES_PER_TOKEN:
             raise StatusError(StatusCode.RESOURCE_EXHAUSTED, _FULL_OF_SIGNED)
         return entries
 
