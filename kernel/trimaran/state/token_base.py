@@ -3,7 +3,7 @@
 A store that has lost its last revisions uses them again, so it takes a new base from the clock. A restore only marks that
 as *due*, and the first write sets it. So members that were restored at different times have the same state, and a standby
 that waits for long still gets the highest tokens.
-Invariants: the base is 0 until the first restore, and only a downgrade lowers it. A token is about the microseconds since
+Invariants: the base is 0 until the first restore, and is lower only during a downgrade. A token is about the microseconds since
 1970 of the base's time, so a double holds it exactly. No store makes a revision per microsecond, so a later base exceeds
 every token of an earlier one, even if the restored state has never seen that one.
 """
@@ -16,8 +16,11 @@ from typing import Final
 from trimaran.mvcc.batch import WriteBatch
 from trimaran.state import meta
 from trimaran.state.entry import EntryError
+from trimaran.state.membership import Membership
 
 KEY: Final = b"trimaranTokenBase"
+#: The ban of this name records that a downgrade has dropped a base. No member can have it.
+_WAS_DROPPED: Final = "\0token base"
 #: How far the base rises if the clock is behind it: more revisions than a restore is likely to lose.
 _STEP: Final = 1_000_000_000
 #: The stored value has the base, and whether a new one is due. An entry has the Unix time in microseconds, and `is_forced`.
@@ -64,9 +67,17 @@ class TokenBase:
         self.is_due = False
         batch.put(meta.BUCKET, KEY, _LAYOUT.pack(self.value, False))
 
-    def forget(self, batch: WriteBatch) -> None:
-        """For a downgrade."""
+    def leave_version(self, members: Membership, batch: WriteBatch) -> None:
+        """For a downgrade: the older release must not find the key, but keeps a ban without looking at it."""
         if self.value or self.is_due:
             self.value = 0
             self.is_due = False
             batch.delete(meta.BUCKET, KEY)
+            members.set_banned(_WAS_DROPPED, True, batch)
+
+    def enter_version(self, members: Membership, batch: WriteBatch) -> None:
+        """After a cancelled downgrade, or the next upgrade, tokens must again exceed those of the dropped base."""
+        if members.is_banned(_WAS_DROPPED):
+            members.set_banned(_WAS_DROPPED, False, batch)
+            self.is_due = True
+            batch.put(meta.BUCKET, KEY, _LAYOUT.pack(self.value, True))

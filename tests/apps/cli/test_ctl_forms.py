@@ -141,7 +141,7 @@ def test_flags_may_precede_or_follow_the_command(server: Server) -> None:
 
 def test_commands_accept_an_unambiguous_prefix(server: Server) -> None:
     assert trimaran(server, "mem", "li").code == 0
-    assert trimaran(server, "r", "list").code == 0
+    assert trimaran(server, "ro", "list").code == 0
     assert trimaran(server, "compact").err == "Error: compaction command needs 1 argument\n"
     assert trimaran(server, "e", "status").code == 1
 

@@ -143,9 +143,12 @@ def test_migration_loses_no_revision_and_keeps_the_base(tmp_path):
         assert seen[-1] < tokens(store)[0] < seen[-1] + 10
 
 
-def test_downgrade_returns_to_the_bare_revision(restored):
-    tokens(restored)
+def test_tokens_are_bare_revisions_only_while_the_store_is_downgraded(restored):
+    seen = tokens(restored)
     restored.maintenance.downgrade_enable("3.7.6")
     wait_for("the older version", lambda: restored.maintenance.status().storage_version == "3.7.6")
     with restored.lock("locks/a") as lock:
         assert lock.fencing_token == restored.get(lock.key).create_revision
+    restored.maintenance.downgrade_cancel()
+    wait_for("the newer version", lambda: restored.maintenance.status().storage_version != "3.7.6")
+    assert_increasing(seen + tokens(restored))
