@@ -1,6 +1,7 @@
 """Processes with a state cache on a real PostgreSQL server: kill -9, and restored or recreated schemas."""
 
 import json
+import shutil
 import subprocess
 import sys
 from contextlib import contextmanager
@@ -8,7 +9,7 @@ from contextlib import contextmanager
 import pytest
 
 from tests.servers import child_environment
-from tests.system.cluster.harness import cluster_of, events, wait_for
+from tests.system.cluster.harness import ClusterFailedError, cluster_of, events, wait_for
 from trimaran_cipher.cipher import new_key
 from trimaran_cipher.key_file import KeyFile, write_key_file
 
@@ -88,6 +89,9 @@ def test_a_cache_is_not_trusted_after_the_schema_was_restored_or_recreated(postg
 
         assert cluster.terminate("m1") == cluster.terminate("m2") == 0
         postgres.sql("DROP SCHEMA restored CASCADE")
+        with pytest.raises(ClusterFailedError, match="has the cache of one"):
+            cluster.start(["m1"])
+        shutil.rmtree(cluster.members["m1"].directory / "cache")
         cluster.start(["m1"])
         assert content(cluster, "m1")[0] == {}
 
