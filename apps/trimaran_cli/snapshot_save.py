@@ -34,7 +34,7 @@ from trimaran_client.recipes.snapshot import (
     stream_snapshot,
 )
 from trimaran_client.remote.connecting import RemoteClient
-from trimaran_support.locations import has_variable, path_mistake, typed_path
+from trimaran_support.locations import expand_once, has_variable, path_mistake
 from trimaran_support.s3 import S3Store
 from trimaran_support.s3_url import SCHEME, S3Error, S3Url
 from trimaran_support.temporary import temporary_folder
@@ -97,7 +97,7 @@ def save(
             elif words[0] == "-":
                 _save_to_stdout(settings, encoding)
             else:
-                saved = _save_to_file(settings, typed_path(words[0]), encoding)
+                saved = _save_to_file(settings, Path(expand_once(words[0])), encoding)
                 _report(saved.path, saved)
     except PlaintextRefused as error:
         step = "pass --encryption-key-file FILE to encrypt the snapshot, or --plaintext to save it in clear text"

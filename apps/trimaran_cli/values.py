@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import os
 import time
-from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
 
 from trimaran_settings import syntax
 from trimaran_settings.syntax import Syntax
-from trimaran_support.locations import typed_path, unexpanded_variable
+from trimaran_support.locations import expand_once, unexpanded_variable
 from trimaran_support.times import parse_time
 
 if TYPE_CHECKING:
@@ -75,8 +74,7 @@ class UserPath(click.Path):
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
         if mistake := unexpanded_variable(str(value)):
             self.fail(f"{str(value)!r}: {mistake}", param, ctx)
-        converted = super().convert(os.path.expanduser(value), param, ctx)
-        return typed_path(value) if isinstance(converted, Path) else converted
+        return super().convert(expand_once(value), param, ctx)
 
 
 class UserFile(click.File):

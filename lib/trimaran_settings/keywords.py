@@ -14,7 +14,7 @@ from trimaran_settings.model import PYTHON_ONLY, SETTINGS
 from trimaran_settings.plugin_files import identified
 from trimaran_settings.plugin_options import checked_tables, overlaid
 from trimaran_settings.syntax import suggestion
-from trimaran_support.locations import typed_path
+from trimaran_support.locations import expand_once
 
 
 class Resolved(NamedTuple):
@@ -43,7 +43,7 @@ def _merged(keywords: Mapping[str, Any]) -> tuple[dict[str, Any], ConfigFile]:
     given = {name: value for name, value in keywords.items() if value is not None}
     if "config_file" in given:
         try:
-            file = read_config_file(typed_path(given.pop("config_file")), given.get("name"))
+            file = read_config_file(Path(expand_once(given.pop("config_file"))), given.get("name"))
             given = {**file.settings(), **given}
         except ConfigFileError as error:
             raise ConfigError(str(error)) from error

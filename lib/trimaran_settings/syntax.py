@@ -19,7 +19,7 @@ from typing import Any, Final, NamedTuple
 from trimaran.api.quantities import parse_duration as parse_duration
 from trimaran.api.quantities import parse_integer
 from trimaran.file_status import is_file, seems
-from trimaran_support.locations import stray_characters, typed_path
+from trimaran_support.locations import expand_once, stray_characters
 
 _UNITS_S: Final = {"s": 1.0, "m": 60.0, "h": 3600.0}
 _BOOLEANS: Final = {
@@ -126,7 +126,7 @@ def _file(value: Any) -> str:
 
 
 def _path(value: Any) -> Path:
-    path = typed_path(_text(value))
+    path = Path(expand_once(_text(value)))
     if seems(is_file, path):  # opening the directory reports an error
         raise ValueError(f"{str(path)!r} is a file, not a directory.")
     return path

@@ -8,7 +8,7 @@ from __future__ import annotations
 import os
 import re
 import threading
-from pathlib import Path, PurePath
+from pathlib import PurePath
 from typing import Final
 
 from trimaran.file_status import exists, lexists, seems
@@ -61,10 +61,10 @@ def path_mistake(text: str) -> str | None:
     )
 
 
-def typed_path(text: str | os.PathLike[str]) -> Path:
-    """Expand a leading `~`. The result may be expanded again: ./~/x becomes absolute, because Path drops the dot."""
-    path = Path(os.path.expanduser(text))
-    return path.absolute() if os.fspath(text).startswith("./~") else path
+def expand_once(path: str | os.PathLike[str]) -> str:
+    """Expand a leading `~`, for a path that may be expanded again: ./~/x becomes absolute, because Path drops the dot."""
+    text = os.fspath(path)
+    return os.path.abspath(text) if text.startswith("./~") else os.path.expanduser(text)
 
 
 def joined(directory: str, path: str) -> str:

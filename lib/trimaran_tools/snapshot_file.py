@@ -24,7 +24,7 @@ from trimaran_cipher import files
 from trimaran_cipher.keyring import Keyring
 from trimaran_snapshot import etcd_database
 from trimaran_snapshot.bolt import BoltError, BoltFile, ReadAt, whole_bytes
-from trimaran_support.locations import typed_path
+from trimaran_support.locations import expand_once
 
 _READ_BYTES = 1 << 20
 
@@ -67,7 +67,7 @@ class SnapshotStatus(NamedTuple):
 
 def keyring_of(key_file: str | Path | None) -> Keyring | None:
     """Raises StorageError."""
-    return None if key_file is None else Keyring(typed_path(key_file))
+    return None if key_file is None else Keyring(Path(expand_once(key_file)))
 
 
 def open_snapshot(path: Path, keys: files.Decrypter | None = None) -> BinaryIO:
@@ -97,7 +97,7 @@ def snapshot_status(path: str | Path, keys: files.Decrypter | None = None) -> Sn
     `keys` decrypt an encrypted snapshot. Raises RestoreError if the file is damaged, or is not a
     snapshot.
     """
-    path = typed_path(path)
+    path = Path(expand_once(path))
     try:
         check_kind(path, keys)
         with open_snapshot(path, keys) as file:

@@ -8,7 +8,7 @@ from typing import Unpack
 from trimaran.hooks.loader import Plugins
 from trimaran.platforms import require_posix
 from trimaran_host.embedded.trio_node import NodeSettings, make_config
-from trimaran_support.locations import typed_path
+from trimaran_support.locations import expand_once
 from trimaran_tools.plaintext import require_encrypted
 from trimaran_tools.restore import Restored, run_restore
 from trimaran_tools.snapshot_file import keyring_of
@@ -50,7 +50,7 @@ def restore_snapshot(
         advice = 'pass wrappers="encrypted" and its key_file, or plaintext=True'
         require_encrypted(config, plugins or Plugins(), path, advice)
     return run_restore(
-        typed_path(path),
+        Path(expand_once(path)),
         config,
         skip_hash_check=skip_hash_check,
         bump_revision=bump_revision,

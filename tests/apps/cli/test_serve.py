@@ -128,6 +128,7 @@ def test_serving_imports_no_other_command() -> None:
     code = "import sys, trimaran_cli.serve; print(sorted(name for name in sys.modules if name.startswith('trimaran_cli.')))"
     found = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
     names = (
+        "abbreviations",
         "catalog",
         "command_list",
         "fallbacks",
