@@ -64,7 +64,9 @@ def path_mistake(text: str) -> str | None:
 def expand_once(path: str | os.PathLike[str]) -> str:
     """Expand a leading `~`, for a path that may be expanded again: ./~/x becomes absolute, because Path drops the dot."""
     text = os.fspath(path)
-    return os.path.abspath(text) if text.startswith("./~") else os.path.expanduser(text)
+    if text.startswith("~"):
+        return os.path.expanduser(text)
+    return os.path.abspath(text) if str(PurePath(text)).startswith("~") else text
 
 
 def joined(directory: str, path: str) -> str:

@@ -1,7 +1,7 @@
 """Verifies a provider's tokens. Uses only the keys already available; a background thread fetches them.
 
 The kernel and the provider have separate users: a token names a user and its groups, and authorizers decide the rest.
-Tokens therefore outlive permission changes, and only the provider can revoke them; they are short-lived.
+Tokens therefore outlive permission changes, and this plugin cannot revoke them; they are short-lived.
 A token whose key may be new is pending until a fetch that began after its first use has succeeded. Then it is valid or not.
 Plugins are not notified when the member stops. The thread ends when the tokens object is garbage collected.
 """
