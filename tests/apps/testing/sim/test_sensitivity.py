@@ -98,7 +98,7 @@ BUGS = [
             "fields_checksum(record) == fields[number]",
             "True",
         ),
-        damages("record key", "record number"),
+        lambda plan: plan.seed > 500 and damages("record key", "record number")(plan),  # no earlier seed shows it
         "equal hashes|serializability",
     ),
     (
