@@ -11,7 +11,7 @@ from functools import cache
 from pathlib import Path, PurePosixPath
 
 from tests.build import SOURCE_FOLDERS
-from tests.shards import ALWAYS, SHARDS, Rotation, read_costs
+from tests.shards import ALWAYS, Rotation, read_costs
 
 #: The parts that run a fixed list of tests, each with the file that has its list.
 LISTS = {
@@ -21,7 +21,8 @@ LISTS = {
     "newest": "newest.txt",
     "windows": "windows.txt",
 }
-EVERY_PART = {"lint", "seeds", ALWAYS, *SHARDS, *LISTS}
+ROTATION = Rotation(read_costs())
+EVERY_PART = {"lint", "seeds", ALWAYS, *ROTATION.cost_s, *LISTS}
 TESTS = Path("tests")
 #: These run or collect other test files without importing them.
 RUN_OTHER_TESTS = {"tests/system/mutations/test_mutations.py", "tests/project/test_selection.py"}
@@ -73,9 +74,9 @@ def importers(names):
 
 
 def parts_with(names):
-    """`always` has most files, so it is in every result. `macos` also has the contract suites of all plugins."""
-    files, shards_of = [name for name in names if PurePosixPath(name).match("test_*.py")], rotation().shards_of
-    parts = {ALWAYS, *(shard for file in files for shard in shards_of.get(file, ()))}
+    """`always` has a case of most files, so it is in every result. `macos` also has the contract suites of all plugins."""
+    files = [name for name in names if PurePosixPath(name).match("test_*.py")]
+    parts = {ALWAYS, *(part for file in files for part in ROTATION.parts_of.get(file, ()))}
     for part, list_name in LISTS.items():
         listed = [
             line.partition("::")[0] for line in (TESTS / list_name).read_text().splitlines() if line.startswith("tests")
@@ -85,11 +86,6 @@ def parts_with(names):
         if any(file.startswith(tuple(listed)) for file in files):
             parts.add(part)
     return parts
-
-
-@cache
-def rotation():
-    return Rotation(read_costs())
 
 
 if __name__ == "__main__":

@@ -13,7 +13,7 @@ import pytest
 
 from tests import build, costs
 from tests.build import REPOSITORY
-from tests.shards import ALWAYS, SHARDS, Cost, Rotation, promised_cases, read_costs, write_costs
+from tests.shards import ALWAYS, Cost, Rotation, promised_cases, read_costs, write_costs
 
 #: A case marked `source` or `cluster` is in that step.
 STEPS = ("source", "cluster", "main")
@@ -21,7 +21,8 @@ PART = pytest.StashKey[str]()
 
 
 def pytest_addoption(parser):
-    parser.addoption("--part", action="append", choices=(ALWAYS, *SHARDS), help="run only this part; can be repeated")
+    parts = (ALWAYS, *rotation().cost_s)
+    parser.addoption("--part", action="append", choices=parts, help="run only this part; can be repeated")
     parser.addoption("--step", choices=STEPS, help="run only the tests of this step of .ci/run")
     parser.addoption(
         "--record-costs", action="store_true", help="run nothing, but write what --costs has measured to costs.txt"
@@ -54,7 +55,7 @@ def may_have_tests(path, parts, step):
     """Whether a run has to collect this file. Collecting all files takes each worker twenty seconds."""
     if step in STEPS[:2] and f"mark.{step}" not in path.read_text():
         return False
-    return not parts or ALWAYS in parts or not set(parts).isdisjoint(rotation().shards_of.get(_name(path), ()))
+    return not parts or ALWAYS in parts or not set(parts).isdisjoint(rotation().parts_of.get(_name(path), ()))
 
 
 def pytest_ignore_collect(collection_path, config):
@@ -86,7 +87,7 @@ def pytest_collection_modifyitems(config, items):
 
 
 def pytest_sessionfinish(session, exitstatus):
-    """A shard need not have a case in every step."""
+    """A part need not have a case in every step."""
     option = session.config.option
     if exitstatus == pytest.ExitCode.NO_TESTS_COLLECTED and option.part and option.step in STEPS[:2]:
         session.exitstatus = pytest.ExitCode.OK
@@ -98,7 +99,7 @@ def _start_expensive_files_first(items):
 
     def expected_s(file, group):
         total_s, promised_s, _ = recorded.get(file, Cost(0.0, 0.0, 0))
-        parts, shards = {item.stash[PART] for item in group}, rotation().shards_of.get(file, [ALWAYS])
+        parts, shards = {item.stash[PART] for item in group}, rotation().parts_of.get(file, [ALWAYS])
         return promised_s * (ALWAYS in parts) + (total_s - promised_s) * len(parts.intersection(shards)) / len(shards)
 
     files = sorted(_by_file(items).items(), key=lambda each: -expected_s(*each))

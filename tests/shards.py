@@ -1,12 +1,13 @@
-"""The two rules that put each test case in exactly one part: `always`, or one of the shards. Knows nothing of pytest.
+"""The rules that put each test case in exactly one part. Knows nothing of pytest. `python3 -m tests.shards` lists the parts.
 
-Always: the tests of every package, whatever has changed, because a fresh clone cannot tell which of its commits are
-new. Of the other folders: new and cheap files, the released surface and data, the checks of the layering, the links and the
-generated reference, and the first case of each test that docs/guarantees.md names.
-In rotation: all other cases, in shards of equal recorded cost.
+`always`: new and cheap files, the released surface and data, the checks of the layering, the links and the generated
+reference, and the first case of each test that docs/guarantees.md names.
+A package's part, such as `lib-client`: the other cases in the folder that mirrors it.
+The shards: all other cases, at equal recorded cost.
 """
 
 import math
+import sys
 from collections import defaultdict
 from pathlib import Path
 from typing import NamedTuple
@@ -22,7 +23,6 @@ CHEAP_S = 2.0
 #: A file that costs more is divided among several shards, so that each landing gets some of its seeds or faults.
 PIECE_S = 40.0
 
-_MIRRORS = tuple(f"tests/{folder}/" for folder in SOURCE_FOLDERS)
 _RELEASED = "tests/compatibility/released/"
 #: It checks that a run uses the intended build, so it is needed on both.
 _BUILD = "tests/project/test_build.py"
@@ -57,19 +57,33 @@ def promised_cases(names, promised_names):
     return {names.index(name) for name in promised_names.intersection(names)}
 
 
+def package_part(path):
+    """The part for a path in tests/ that mirrors a package, or a kind of plugin; otherwise None."""
+    if path.startswith(f"{OFFLINE_TESTS}/"):
+        return "lib-tools"
+    if path.startswith("tests/kernel/"):
+        return "kernel"
+    match path.split("/"):
+        case ["tests", top, name, _, *_] if top in SOURCE_FOLDERS:
+            return f"{top}-{name}"
+    return None
+
+
 class Rotation:
     def __init__(self, costs):
         self._costs = costs
-        #: The shards that share each file.
-        self.shards_of = {}
-        #: The expected CPU time of each shard.
-        self.cost_s = dict.fromkeys(SHARDS, 0.0)
+        #: The parts that share each file, apart from `always`.
+        self.parts_of = {}
+        #: The expected CPU time of each of those parts.
+        self.cost_s = defaultdict(float, dict.fromkeys(SHARDS, 0.0))
         rotating = {file: cost.total_s - cost.promised_s for file, cost in costs.items() if not self._is_always(file)}
+        self.always_s = sum(cost.total_s for cost in costs.values()) - sum(rotating.values())
         for file in sorted(rotating, key=lambda file: (-rotating[file], file)):
             pieces = max(1, min(math.ceil(rotating[file] / PIECE_S), costs[file].other_cases))
-            self.shards_of[file] = cheapest = sorted(SHARDS, key=self.cost_s.get)[:pieces]
-            for shard in cheapest:
-                self.cost_s[shard] += rotating[file] / len(cheapest)
+            own_part = package_part(file)
+            self.parts_of[file] = parts = [own_part] if own_part else sorted(SHARDS, key=self.cost_s.get)[:pieces]
+            for part in parts:
+                self.cost_s[part] += rotating[file] / len(parts)
 
     def parts(self, file, names, promised_names):
         """The part of each case. `names` has the function of every case of the file, in the order of their collection."""
@@ -80,7 +94,7 @@ class Rotation:
         for index, name in enumerate(names):
             if index not in promised:
                 rotating[name].append(index)
-        parts, shards = [ALWAYS] * len(names), self.shards_of[file]
+        parts, shards = [ALWAYS] * len(names), self.parts_of[file]
         # In blocks: dealing cases out in turn would give a shard only even seeds, or only one of two alternating parameters.
         for first_shard, indexes in enumerate(rotating.values()):
             for position, index in enumerate(indexes):
@@ -89,8 +103,8 @@ class Rotation:
 
     def _is_always(self, file):
         cost = self._costs.get(file)
-        return (
-            cost is None
-            or cost.total_s <= CHEAP_S
-            or file.startswith((*_MIRRORS, OFFLINE_TESTS, _RELEASED, _BUILD, *TIDY))
-        )
+        return cost is None or cost.total_s <= CHEAP_S or file.startswith((_RELEASED, _BUILD, *TIDY))
+
+
+if __name__ == "__main__":
+    sys.stdout.writelines(f"{part}\n" for part in sorted(Rotation(read_costs()).cost_s))

@@ -1,4 +1,4 @@
-"""`.ci/run` chooses the shard, and records results. It runs in a repository whose README has a trivial test command."""
+"""`.ci/run` records results. It runs in a repository whose README has a trivial test command."""
 
 import os
 import re
@@ -83,13 +83,6 @@ def checkout(tmp_path):
 
 def test_every_shard_is_a_part(checkout):
     assert {part for part in checkout.results() if part.startswith(("always", "shard"))} == {ALWAYS, *SHARDS}
-
-
-def test_commit_decides_the_shard(checkout):
-    for _ in range(3):
-        shard = SHARDS[int(checkout.git("rev-parse", "HEAD")[:7], 16) % len(SHARDS)]
-        assert f"its landing runs {shard} " in checkout.run("--status").stdout
-        checkout.commit()
 
 
 def test_newest_result_of_a_part_is_recorded_for_its_source(checkout):

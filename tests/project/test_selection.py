@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 from tests import selection
-from tests.build import REPOSITORY, SOURCE_FOLDERS
+from tests.build import REPOSITORY
 from tests.shards import ALWAYS, SHARDS
 
 pytestmark = [pytest.mark.long, pytest.mark.source]  # the compiled build does not collect every test
@@ -45,7 +45,9 @@ def collect(folder, *options):
 
 @pytest.fixture(scope="module")
 def suite(tmp_path_factory):
-    return collect(tmp_path_factory.mktemp("suite"), *(f"--part={part}" for part in (ALWAYS, *SHARDS)))
+    return collect(
+        tmp_path_factory.mktemp("suite"), *(f"--part={part}" for part in (ALWAYS, *selection.rotation().cost_s))
+    )
 
 
 def within(suite, prefix):
@@ -64,9 +66,12 @@ def test_every_promise_has_a_case_in_each_landing(suite):
     assert not selection.promised_names() - {test.name for test in suite if test.part == ALWAYS}
 
 
-@pytest.mark.parametrize("folder", [*SOURCE_FOLDERS, "system/durability", "compatibility/released"])
-def test_whole_folder_is_in_each_landing(suite, folder):
-    assert {test.part for test in within(suite, f"tests/{folder}/")} == {ALWAYS}
+def test_released_surface_and_data_are_in_each_landing(suite):
+    assert {test.part for test in within(suite, "tests/compatibility/released/")} == {ALWAYS}
+
+
+def test_part_of_a_package_has_all_that_always_lacks(suite):
+    assert {test.part for test in within(suite, "tests/lib/client/")} == {ALWAYS, "lib-client"}
 
 
 def test_rounds_of_the_soak_test_are_divided_among_the_shards(suite):

@@ -20,7 +20,7 @@ def parts(file, cost, cases):
 @pytest.mark.parametrize(
     ("file", "cost"),
     [
-        *[(f"tests/{folder}/test_a.py", EXPENSIVE) for folder in ("kernel", "lib/client", "plugins/auth", "apps/cli")],
+        ("tests/lib/client/test_cheap.py", CHEAP),
         ("tests/system/test_cheap.py", CHEAP),
         ("tests/system/test_new.py", None),
         ("tests/compatibility/released/test_stored_data.py", EXPENSIVE),
@@ -39,6 +39,20 @@ def test_expensive_file_is_in_one_shard_except_for_one_case_of_a_promised_test()
     assert found == [SHARDS[0], ALWAYS, SHARDS[0], SHARDS[0]]
 
 
+@pytest.mark.parametrize(
+    ("folder", "part"),
+    [
+        ("kernel/raft", "kernel"),
+        ("lib/client/recipes", "lib-client"),
+        ("plugins/auth", "plugins-auth"),
+        ("system/durability", "lib-tools"),
+    ],
+)
+def test_expensive_file_of_a_package_is_in_that_packages_part(folder, part):
+    found = parts(f"tests/{folder}/test_a.py", Cost(9 * PIECE_S, 0.0, 60), [SHORT, PROMISED, LONG])
+    assert found == [part, ALWAYS, part]
+
+
 @pytest.mark.parametrize(("pieces", "shards"), [(3, 3), (100, len(SHARDS))])
 def test_very_expensive_file_is_divided_into_equal_blocks(pieces, shards):
     found = parts("tests/test_a.py", Cost(pieces * PIECE_S, 0.0, 60), [LONG] * 48)
@@ -51,12 +65,12 @@ def test_tests_without_parameters_are_divided_too():
 
 
 def test_file_is_not_divided_among_more_shards_than_it_has_cases():
-    assert len(Rotation({"tests/test_a.py": Cost(5 * PIECE_S, 0.0, 2)}).shards_of["tests/test_a.py"]) == 2
+    assert len(Rotation({"tests/test_a.py": Cost(5 * PIECE_S, 0.0, 2)}).parts_of["tests/test_a.py"]) == 2
 
 
 def test_shards_do_not_depend_on_the_order_of_the_record():
     costs = {f"tests/test_{number}.py": EXPENSIVE for number in range(30)}
-    assert Rotation(costs).shards_of == Rotation(dict(reversed(costs.items()))).shards_of
+    assert Rotation(costs).parts_of == Rotation(dict(reversed(costs.items()))).parts_of
 
 
 def test_costs_round_trip(tmp_path):
@@ -66,7 +80,7 @@ def test_costs_round_trip(tmp_path):
 
 
 def test_recorded_shards_cost_the_same():
-    cost_s = Rotation(read_costs()).cost_s.values()
+    cost_s = [Rotation(read_costs()).cost_s[shard] for shard in SHARDS]
     assert max(cost_s) < 1.05 * min(cost_s)
 
 
