@@ -76,7 +76,7 @@ def test_table_has_every_async_context_manager():
     modules = [found.name for each in packages for found in pkgutil.walk_packages(each.__path__, f"{each.__name__}.")]
     classes = [each for name in modules for each in vars(import_module(name)).values() if inspect.isclass(each)]
     found = {each.__name__ for each in classes if each.__module__ in modules and "__aenter__" in vars(each)}
-    openers = {"connect", "ProfileConnection", "_SharedStore", "Guest", "OpeningBlock"}
+    openers = {"connect", "EtcdctlConnection", "ProfileConnection", "_SharedStore", "Guest", "OpeningBlock"}
     assert found - openers - {"PrefixFeed", "Tasks"} == OBJECTS.keys() - {"Session"} | {"BaseSession"}
 
 

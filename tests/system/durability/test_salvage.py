@@ -291,6 +291,9 @@ def test_state_without_checksums_is_copied_but_not_vouched_for(tmp_path):
     s.run(stopped(tmp_path), lambda node: save_snapshot(node, tmp_path / "snapshot"))
     config = replace(s.member(tmp_path), data_dir=tmp_path / "restored")
     run_restore(tmp_path / "snapshot", config)
+    # As an earlier release would have restored it: at cluster version 3.7.3.
+    sql(config, "DELETE FROM pairs WHERE bucket = 'checksums'")
+    sql(config, "UPDATE pairs SET value = X'000300070003' WHERE key = CAST('cluster_version' AS BLOB)")
     with pytest.raises(SalvageError, match="--accept-unverified-auth"):
         s.salvaged(config)
     report, found = s.salvaged(config, accept_unverified_auth=True)

@@ -150,7 +150,7 @@ def test_record_has_no_secret():
 
 
 @pytest.mark.long
-def test_previous_release_can_open_the_store_after_a_command_or_a_program(tmp_path):
+def test_previous_release_can_open_the_store_after_a_command_or_a_programs_downgrade(tmp_path):
     data, older = tmp_path / "data", previous_release(tmp_path)
 
     def run_older(expected):
@@ -166,6 +166,8 @@ def test_previous_release_can_open_the_store_after_a_command_or_a_program(tmp_pa
     run_older(6)
     with open_node_blocking(data_dir=data, storage="lmdb") as node:
         node.put("n", b"7", ttl_s=3600)
+    with open_store_blocking(data, storage="lmdb") as store:  # as docs/upgrading.md says
+        store.maintenance.downgrade_enable("3.7.6")
     run_older(8)
 
 

@@ -16,7 +16,7 @@ from trimaran.node import open_node
 from trimaran.runtime.base.waiting import wait_for
 from trimaran.state.cluster_version import Step, encode_version
 from trimaran.state.entry import Kind
-from trimaran.state.version import FLOOR, Version
+from trimaran.state.version import Version
 from trimaran_client.remote.endpoint import parse_endpoint
 from trimaran_client.remote.visits import Visits
 from trimaran_host.embedded.restoring import restore_snapshot
@@ -239,7 +239,8 @@ async def leave_as_release_0_5(store):
     """Turn the state into one of cluster version 3.7.5, with the entries of a downgrade. The store must close next."""
     member, older = store.node.member, Version(3, 7, 5)
     store.node.replica.versions._proposed = True  # or it would raise the version again
-    for kind, body in (Kind.DOWNGRADE, encode_version(older)), (Kind.CLUSTER_VERSION, Step(FLOOR, older).encode()):
+    step = Step(member.machine.version.current, older)
+    for kind, body in (Kind.DOWNGRADE, encode_version(older)), (Kind.CLUSTER_VERSION, step.encode()):
         await wait_for(partial(member.propose, kind, body))
     assert [lease.deadline for lease in member.machine.lessor.all()] == [None, None]
 

@@ -4,6 +4,7 @@ import os
 import shutil
 import signal
 import subprocess
+import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
@@ -15,7 +16,7 @@ import trio.testing
 
 import trimaran
 from tests import servers
-from tests.apps.host.shared.hosts import holding, hosts, replace_host, until
+from tests.apps.host.shared.hosts import hosts, replace_host, until
 from tests.compatibility.released.released_build import previous_release
 from tests.lib.client.embedded.programs import DEADLINE_S
 from tests.plugins.tasks.backup.live import archived, cli, logged, newest_catalog, remove_claims
@@ -708,18 +709,17 @@ def test_server_exits_if_the_owner_has_written_more_and_its_next_start_has_that(
 
 @pytest.mark.long
 @pytest.mark.parametrize("has_volume", [False, True])
-def test_from_the_previous_release_and_back_and_up_again(tmp_path, monkeypatch, has_volume):
-    def run_older(name, expected):
-        program = f"with trimaran.open_node_blocking(data_dir={name!r}, **{AUTO}) as s: assert s.increment('runs') == {expected}"
-        with holding(program, tmp_path, older):
-            pass
+def test_previous_release_is_continued_and_then_refuses_the_newer_archive(tmp_path, monkeypatch, has_volume):
+    def run_older(name):
+        program = f"import trimaran\nwith trimaran.open_node_blocking(data_dir={name!r}, **{AUTO}) as s: print(s.increment('runs'))"
+        command = [*older, sys.executable, "-c", program]
+        return subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=DEADLINE_S, check=False)
 
     monkeypatch.setattr(ownership, "SILENCE_S", 0.2)
     older = previous_release(tmp_path)
     disks = iter(["data"] * 9 if has_volume else map(str, range(9)))
-    run_older(next(disks), 1)
+    assert run_older(next(disks)).stdout == "1\n"
     assert run(second := next(disks)) == 2
-    run_older(next(disks), 3)
-    assert [run(next(disks)), run(second)] == [4, 5]
-    run_older(next(disks), 6)
-    assert run("last") == 7
+    refused = run_older(next(disks))
+    assert (refused.stdout, "3.7.7" in refused.stderr) == ("", True), refused.stderr
+    assert [run(next(disks)), run(second), run("last")] == [3, 4, 5]
