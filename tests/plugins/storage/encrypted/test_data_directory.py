@@ -17,7 +17,7 @@ from trimaran.hooks.storage import StorageCorruptError, StorageError, StorageFor
 from trimaran.runtime.storage import wrappers
 from trimaran_cipher.key_file import read_key_file
 from trimaran_testing.cluster import open_cluster
-from trimaran_tools.restore import run_restore
+from trimaran_tools.restore import snapshot_source
 
 PLAINTEXTS = (SECRET, b"private/name", b"$argon2", b64encode(b"$argon"))
 
@@ -170,11 +170,11 @@ def test_plain_deployment_is_encrypted_by_snapshot_or_migration(tmp_path, key_fi
     file, plain, with_key = target / "backup.db", tmp_path / "plain.db", ("--encryption-key-file", key_file)
     seen = []
 
-    def restore(source, *args, **kwargs):
+    def read_source(source, keys):
         seen.append(source.read_bytes())
-        return run_restore(source, *args, **kwargs)
+        return snapshot_source(source, keys)
 
-    monkeypatch.setattr("trimaran_cli.migration.directory.run_restore", restore)
+    monkeypatch.setattr("trimaran_cli.migration.directory.snapshot_source", read_source)
     with trimaran.open_node_blocking(data_dir=tmp_path / "plain", listen_client_urls="http://127.0.0.1:0") as node:
         fill(node)
         source = ("--endpoints", node.client_urls[0])
