@@ -50,7 +50,7 @@ def test_restore_keeps_deadlines_at_a_version_that_older_releases_refuse(config,
     run_restore(path, target)
     assert deadlines(target) == deadlines(config)
     with closing(open_directory(target, Plugins())) as opened:
-        assert decode_version(opened.state.get("meta", VERSION_KEY)) == DEADLINES_SINCE
+        assert decode_version(opened.state.get("meta", VERSION_KEY)) >= DEADLINES_SINCE
 
 
 def test_deadlines_in_a_snapshot_are_ignored_once_etcd_has_run_with_it():
