@@ -79,9 +79,11 @@ def in_order(cost_s, part_ages, commit):
 
 
 def fitting(parts, cost_s, budget_s):
-    """A package that is too expensive leaves its time to later packages, but never to a shard."""
-    chosen, has_skipped = [], False
-    for part in parts:
+    """The first part always runs. A package that is too expensive leaves its time to later packages, but never to a shard."""
+    first, *others = parts
+    chosen, has_skipped = [first], False
+    budget_s -= cost_s[first]
+    for part in others:
         if cost_s[part] <= budget_s and not (has_skipped and part in SHARDS):
             chosen.append(part)
             budget_s -= cost_s[part]

@@ -13,7 +13,7 @@ import pytest
 
 from tests import build, costs
 from tests.build import REPOSITORY
-from tests.shards import ALWAYS, Cost, Rotation, promised_cases, read_costs, write_costs
+from tests.shards import ALWAYS, SHARDS, Cost, Rotation, promised_cases, read_costs, write_costs
 
 #: A case marked `source` or `cluster` is in that step.
 STEPS = ("source", "cluster", "main")
@@ -87,9 +87,11 @@ def pytest_collection_modifyitems(config, items):
 
 
 def pytest_sessionfinish(session, exitstatus):
-    """A part need not have a case in every step."""
+    """A part need not have a case in every step. But without one in `main`, `always` or a shard was wrongly selected."""
     option = session.config.option
-    if exitstatus == pytest.ExitCode.NO_TESTS_COLLECTED and option.part and option.step in STEPS[:2]:
+    if exitstatus != pytest.ExitCode.NO_TESTS_COLLECTED or not (option.part and option.step):
+        return
+    if option.step != "main" or {ALWAYS, *SHARDS}.isdisjoint(option.part):
         session.exitstatus = pytest.ExitCode.OK
 
 

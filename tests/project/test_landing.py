@@ -48,7 +48,7 @@ def test_every_package_has_a_part():
 
 @pytest.mark.parametrize(
     ("budget_s", "chosen"),
-    [(-1, []), (25, ["a", "c"]), (45, ["a", "b"]), (46, ["a", "b", SHARDS[0]]), (99, ["a", "b", SHARDS[0], "c"])],
+    [(-1, ["a"]), (25, ["a", "c"]), (45, ["a", "b"]), (46, ["a", "b", SHARDS[0]]), (99, ["a", "b", SHARDS[0], "c"])],
 )
 def test_time_goes_to_packages_before_a_shard(budget_s, chosen):
     cost_s = {"a": 10, "b": 35, SHARDS[0]: 1, "c": 10}

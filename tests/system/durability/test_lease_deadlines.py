@@ -16,7 +16,7 @@ from trimaran.runtime.storage.stores import open_directory
 from trimaran.state.cluster_version import VERSION_KEY, decode_version
 from trimaran.state.deadline import DEADLINES_SINCE, Deadline
 from trimaran.state.dump import DumpError
-from trimaran.state.entry import Kind, encode_entry
+from trimaran.state.entry import SINCE, Kind, encode_entry
 from trimaran.state.expiring_entry import expiring_head
 from trimaran.state.leases import restored_value, stored_deadline
 from trimaran_cli.salvage.replay import may_put, touched_by
@@ -50,7 +50,7 @@ def test_restore_keeps_deadlines_at_a_version_that_older_releases_refuse(config,
     run_restore(path, target)
     assert deadlines(target) == deadlines(config)
     with closing(open_directory(target, Plugins())) as opened:
-        assert decode_version(opened.state.get("meta", VERSION_KEY)) >= DEADLINES_SINCE
+        assert decode_version(opened.state.get("meta", VERSION_KEY)) == SINCE[Kind.TOKEN_BASE] > DEADLINES_SINCE
 
 
 def test_deadlines_in_a_snapshot_are_ignored_once_etcd_has_run_with_it():
