@@ -139,6 +139,8 @@ def test_application_keeps_serving_and_keeps_its_data_through_its_deployments(tm
     site.deploy(older)
     with site.serving(), site.under_load():
         site.reload(overlaps=True)
+        with trimaran.open_store_blocking(data) as store:  # as docs/upgrading.md says
+            store.maintenance.downgrade_enable("3.7.6")
         site.reload(older, overlaps=False)
         site.reload(overlaps=False)
         site.reload(overlaps=True, backup_url="backup")  # a store that has never had a backup refuses backup_restore
