@@ -60,7 +60,7 @@ from trimaran_server.pipeline import streams
 from trimaran_server.services import auth as users
 from trimaran_server.services import lease, maintenance, watch
 from trimaran_server.services.auth import attempts, token_lookup
-from trimaran_server.services.auth.token_revocation import REVOKED_MAX
+from trimaran_server.services.auth.token_revocation import _FEW_TOKENS, REVOKED_MAX
 from trimaran_server.services.maintenance import snapshots
 from trimaran_support import sockets
 
@@ -106,6 +106,11 @@ ROWS: dict[str, list[float]] = {
     "a message between members": [peers.MESSAGE_BYTES_MAX],
     "handshakes in progress on a peer port": [sockets.HALF_OPEN_MAX, peers.HANDSHAKE_S],
     "[revoked tokens](../console.md#security) that a member remembers": [REVOKED_MAX],
+    "revoked `jwt` and `oidc` tokens, which are kept until five minutes after they expire": [
+        REVOKED_MAX,
+        2 * REVOKED_MAX,
+        _FEW_TOKENS,
+    ],
     "one request": [config.MAX_REQUEST_BYTES],
     "one message, also after decompression": [config.MAX_REQUEST_BYTES + OVERHEAD_BYTES],
     "operations of a transaction": [config.MAX_TXN_OPS],
