@@ -1,4 +1,4 @@
-"""`trimaran backup`: shows what a continuous backup can restore. `trimaran snapshot restore` restores it."""
+"""`trimaran backup`: shows what a continuous backup can restore, and gives it to a store that replaces its owner."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from typing import Any
 
 import click
 
+from trimaran.disk.datadir import is_used
 from trimaran.failures import reason_of
 from trimaran.file_status import is_dir
 from trimaran.hooks.storage import StorageError
@@ -26,7 +27,9 @@ from trimaran_cli.ctl.grammar import CtlGroup
 from trimaran_cli.ctl.progress import counting
 from trimaran_cli.key_file_flag import key_file_flag
 from trimaran_cli.offline import OfflineCommand
+from trimaran_cli.values import UserPath
 from trimaran_encrypted import Keyring
+from trimaran_support import belongings
 from trimaran_support.journal import Point
 from trimaran_support.s3_url import BACKUP_NAME, S3Url
 from trimaran_support.times import format_time
@@ -35,7 +38,29 @@ from trimaran_tools.snapshot_file import keyring_of
 
 @click.group(cls=CtlGroup)
 def backup() -> None:
-    """Show what a continuous backup can restore."""
+    """Show what a continuous backup can restore, or give it to a restored store."""
+
+
+@backup.command(cls=OfflineCommand)
+@click.argument("data_dir", type=UserPath(exists=True, file_okay=False, path_type=Path))
+def adopt(data_dir: Path) -> None:
+    """Let the copy or restore in DATA_DIR continue the backup and the audit log of the store that it replaces.
+
+    Without this, it does not start with those. Run it only if the original has stopped for good. For a trial, give the
+    directory another backup URL and audit log instead.
+    """
+    try:
+        if not is_used(data_dir):
+            raise click.ClickException(f"{data_dir} is not a store's data directory")
+        belongings.adopt(data_dir)
+    except (OSError, StorageError) as error:
+        raise click.ClickException(str(error)) from error
+    click.echo(f"{data_dir} may now continue its original's backup and audit log. Do not start the original again.")
+
+
+def print_adopt_step(data_dir: Path) -> None:
+    step = belongings.adopt_command(data_dir)
+    click.echo(f"if it replaces a store with a backup or an audit log, next run: {step}", err=True)
 
 
 @backup.command(cls=OfflineCommand, context_settings={"show_default": True})

@@ -14,12 +14,14 @@ import trio
 
 from trimaran.hooks.loader import PluginError
 from trimaran.hooks.storage import StorageCorruptError, StorageError
-from trimaran.node import NodeConfig
+from trimaran.node import ConfigError, NodeConfig
 from trimaran.platforms import require_posix
 from trimaran_cli.ctl.grammar import CtlGroup, behind_the_command
+from trimaran_cli.ctl.printer_keys import printable
 from trimaran_cli.storage_flags import data_flags, member_name_flag, stopped_member
 from trimaran_cli.values import UserPath
 from trimaran_settings.plugin_options import PluginOptions
+from trimaran_settings.record import read_protections
 from trimaran_tools.check import CheckReport, Progress, check_data_dir
 
 _ADVICE = (
@@ -85,11 +87,25 @@ def data_directory(
         raise click.ClickException(str(error)) from error
     for line in _lines(data_dir, report):
         click.echo(line)
+    _print_protections(data_dir)
     for problem in report.problems:
         click.echo(f"PROBLEM {problem}", err=True)
     if report.problems:
         raise click.ClickException(f"{data_dir} has {len(report.problems)} kind(s) of problem. {_ADVICE}")
     click.echo("no problems found")
+
+
+def _print_protections(data_dir: Path) -> None:
+    """A move to PostgreSQL begins with this command, and its snapshot has only the data."""
+    try:
+        names = read_protections(data_dir)
+    except (ConfigError, OSError) as error:
+        click.echo(f"warning: {error}", err=True)
+        return
+    if names:
+        click.echo(
+            f"  protections: {printable(', '.join(names))}. A snapshot lacks them: pass them to a restored store"
+        )
 
 
 def _run(config: NodeConfig) -> CheckReport:

@@ -15,7 +15,7 @@ from trimaran_cli.values import UserPath
 from trimaran_client.file_locks import is_locked
 from trimaran_host.shared.run_directory import RunDirectory
 from trimaran_settings import record
-from trimaran_settings.protections import BACKUP, BACKUP_KEY
+from trimaran_settings.protections import BACKUP, UNKNOWN_CHECKS, with_backup_key
 
 
 @click.command(cls=OfflineCommand)
@@ -24,8 +24,9 @@ from trimaran_settings.protections import BACKUP, BACKUP_KEY
 def forget(data_dir: Path, names: tuple[str, ...]) -> None:
     """Remove protections from the record of the embedded or shared store in DATA_DIR.
 
-    A store remembers its backup, checks, audit log, access control, quota and retention, and does not start without them.
-    Its refusal has the name to give here, such as audit_log or admission=limits.
+    A store remembers its backup, checks, audit log and access control, and does not start without them.
+    Its refusal has the name to give here, such as audit_log or admission=limits. The next start that has the protection
+    records it again. The name of a quota or retention resets that to its default.
     A running host keeps the protection until the processes that pass it have left.
     """
     run = RunDirectory(data_dir)
@@ -34,11 +35,12 @@ def forget(data_dir: Path, names: tuple[str, ...]) -> None:
             raise click.ClickException(f"{data_dir} is not a store's data directory")
         facts = run.observe()
         running = facts.terms.protections() if facts.terms and facts.clients else []
-        known = list(dict.fromkeys([*record.read_protections(data_dir), *record.read_required(data_dir), *running]))
+        known = list(dict.fromkeys([*record.read_forgettable(data_dir), *running]))
         if unknown := [name for name in names if name not in known]:
-            listed = f"it has {', '.join(known)}" if known else "it has none"
+            others = [name for name in known if name != UNKNOWN_CHECKS]
+            listed = f"it has {', '.join(others)}" if others else "it has none"
             raise click.ClickException(f"{data_dir} has no protection {unknown[0]}; {listed}")
-        names += (BACKUP_KEY,) if BACKUP in names and BACKUP_KEY in known and BACKUP_KEY not in names else ()
+        names = tuple(name for name in with_backup_key(names) if name in known)
         # A running store owns its tenure, and a server's is the only record of its backup.
         drops_url = BACKUP in names and BACKUP in record.read_required(data_dir) and not is_locked(data_dir / LOCK)
         record.forget(data_dir, names)

@@ -20,7 +20,15 @@ from trimaran.hooks.log import Logger
 from trimaran.node import DEFAULT_CLIENT_URL, ConfigError, Node, NodeConfig, NodeRemovedError
 from trimaran_backup.launcher import Launcher as BackupLauncher
 from trimaran_cli.memory import keep_freed_memory
-from trimaran_cli.settings import SettingsCommand, doubtful, not_followed, refuse_variables, serve_flags, with_places
+from trimaran_cli.settings import (
+    SettingsCommand,
+    doubtful,
+    not_followed,
+    refuse_variables,
+    serve_flags,
+    source_of,
+    with_places,
+)
 from trimaran_cli.supervisor import Supervisor
 from trimaran_host.client_log import hide_client_keys
 from trimaran_host.process import tune_process
@@ -29,6 +37,7 @@ from trimaran_host.starting.discovery import Discovery
 from trimaran_host.starting.sequence import start_node
 from trimaran_settings.build import node_config
 from trimaran_settings.logs import make_logger
+from trimaran_settings.paths import require_fixed_places
 from trimaran_settings.selection import OptionsReport, check_options
 from trimaran_support.draining import drain_all
 from trimaran_support.log_output import drain_outputs
@@ -86,6 +95,7 @@ def checked_settings(
     refuse_variables(ctx)
     try:
         config = node_config(plugin_options or {}, flags)
+        require_fixed_places(config)
         discovery, report = Discovery.of(flags), check_options(config, Plugins())
         return (
             config,
@@ -99,7 +109,9 @@ def checked_settings(
 
 
 async def _serve(config: NodeConfig, discovery: Discovery, log: Logger, flags: Mapping[str, Any]) -> None:
-    launcher = click.get_current_context().find_object(Launcher)
+    ctx = click.get_current_context()
+    launcher = ctx.find_object(Launcher)
+    given = [str(param.name) for param in ctx.command.params if source_of(ctx, param)]
     supervisor = Supervisor(os.environ, log)
     with trio.open_signal_receiver(signal.SIGINT, signal.SIGTERM) as signals:
         started, is_outdated, stopping = False, False, trio.Event()
@@ -126,7 +138,7 @@ async def _serve(config: NodeConfig, discovery: Discovery, log: Logger, flags: M
             hide_client_keys(config)
             with starting:
                 async with (
-                    start_node(config, discovery, Plugins(), log, BackupLauncher(outdated)) as node,
+                    start_node(config, given, discovery, Plugins(), log, BackupLauncher(outdated)) as node,
                     sharing_as_server(node, flags),
                 ):
                     started = True

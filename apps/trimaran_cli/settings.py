@@ -32,6 +32,7 @@ from trimaran_settings.etcd_settings import ALIASES, OFF, SWITCHES, UNSUPPORTED,
 from trimaran_settings.file_names import has_config_name
 from trimaran_settings.model import PLUGIN_KINDS, SETTINGS
 from trimaran_settings.plugin_options import with_option
+from trimaran_settings.protections import ADOPT_VARIABLE, FORGET_VARIABLE
 from trimaran_settings.syntax import BOOLEAN
 
 F = TypeVar("F", bound=Callable[..., Any])
@@ -386,7 +387,8 @@ def _needs_member(ctx: click.Context) -> bool:
 
 def refuse_variables(ctx: click.Context) -> None:
     """Raise for a misspelled TRIMARAN_ variable, and for an ETCD_ one that trimaran neither supports nor can ignore."""
-    own = {variable(OWN_PREFIX, setting) for setting in _known_settings(ctx)} | {SOCKET_VARIABLE, *fallbacks.VARIABLES}
+    own = {variable(OWN_PREFIX, setting) for setting in _known_settings(ctx)}
+    own |= {SOCKET_VARIABLE, FORGET_VARIABLE, ADOPT_VARIABLE, *fallbacks.VARIABLES}
     for name in _variable_names(OWN_PREFIX):
         if name not in own and os.environ[name]:
             _refuse_misspelled(name, own)

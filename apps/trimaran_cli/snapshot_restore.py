@@ -14,7 +14,7 @@ from trimaran.node import DEFAULT_NAME, ConfigError, NodeConfig
 from trimaran_backup.catalog import Target
 from trimaran_backup.errors import ArchiveError
 from trimaran_backup.starting import restore_if_needed
-from trimaran_cli.backup import names_archive, restore_point
+from trimaran_cli.backup import names_archive, print_adopt_step, restore_point
 from trimaran_cli.into_log import target_directory
 from trimaran_cli.key_file_flag import key_file_flag
 from trimaran_cli.new_member import new_member_flags
@@ -23,6 +23,7 @@ from trimaran_cli.settings import require_destination, warn_of_unused_member_set
 from trimaran_cli.snapshot_source import SnapshotSource, local_file
 from trimaran_cli.values import TimeType, UserPath
 from trimaran_settings.build import by_scheme
+from trimaran_support.belongings import adopt
 from trimaran_tools.new_directory import check_target, mark_incomplete
 from trimaran_tools.ownership import keeping_owner
 from trimaran_tools.plaintext import require_encrypted
@@ -72,6 +73,12 @@ from trimaran_tools.snapshot_file import RestoreError, keyring_of
     is_flag=True,
     help="Restore the backup's current folder, unless the directory has a store, or the backup does not exist.",
 )
+@click.option(
+    "--adopt",
+    "adopts",
+    is_flag=True,
+    help="Also do what `trimaran backup adopt` does, because the new directory replaces the original for good.",
+)
 def restore(
     file: str,
     to: str | None,
@@ -82,6 +89,7 @@ def restore(
     bump_revision: int,
     mark_compacted: bool,
     if_needed: bool,
+    adopts: bool,
     **flags: Any,
 ) -> None:
     """Create a data directory from FILE, for a member of a new cluster with the same keys.
@@ -145,6 +153,8 @@ def restore(
                     restored = run_restore(
                         path, config, skip_hash_check=skip_hash_check, bump_revision=bump_revision, keys=keys
                     )
+            if adopts:
+                adopt(config.data_dir)
     except ConfigError as error:
         raise click.UsageError(str(error)) from error
     except (RestoreError, ArchiveError, StorageError, PluginError, SharedLogError, AwayError, OSError) as error:
@@ -159,6 +169,8 @@ def restore(
     if point is not None:
         flag = f"--to-rev {point.revision}" if point.log_index is None else f"--to-index {point.log_index}"
         click.echo(f"restore the other members with: {flag}")
+    if not adopts:
+        print_adopt_step(config.data_dir)
 
 
 def _restore_if_needed(url: str, config: NodeConfig, key_file: Path | None, *, plaintext: bool) -> None:

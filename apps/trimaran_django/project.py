@@ -22,6 +22,7 @@ from django.core.exceptions import ImproperlyConfigured
 from django.core.signals import request_started
 
 import trimaran
+from trimaran.file_status import is_file, seems
 from trimaran.platforms import register_at_fork
 from trimaran_client.blocking.client import OpenClient
 from trimaran_client.forking import Process
@@ -112,7 +113,8 @@ class Project:
         before = self.jobs.copy()
         self.close()
         if settings.configured:
-            with suppress(ImproperlyConfigured, AttributeError, TypeError):  # the first call reports invalid settings
+            # The first call reports invalid settings.
+            with suppress(ImproperlyConfigured, trimaran.ConfigError, AttributeError, TypeError, ValueError):
                 self._spare.prepare(_for_tests(_given()))
         self._is_in_test = True
         try:
@@ -217,12 +219,29 @@ def _given() -> dict[str, Any]:
 
 
 def _for_tests(given: dict[str, Any]) -> dict[str, Any]:
-    tables, flags = given.get("plugin_options") or {}, given.get("plugin_option") or ()
-    return {name: given.get(name) for name in _FOR_TESTS} | {
+    """The settings of a test's store, from the project's files and keywords. Raises ConfigError for an invalid file."""
+    # Only now, because these load all settings.
+    from trimaran_host.shared.plan import is_config_file
+    from trimaran_settings.keywords import read_settings
+    from trimaran_settings.model import SETTINGS
+    from trimaran_settings.plugin_options import overlaid
+
+    files = [given["config_file"]] if given.get("config_file") else []
+    location = os.path.expanduser(given.get("location") or "")
+    if is_config_file(location) and seems(is_file, location):  # a member's file may exist only in production
+        files.append(location)
+    settings: dict[str, Any] = {}
+    tables: dict[str, Any] = {}
+    for path in files:  # the other settings are not parsed, so a test needs none of their secrets
+        file, found = read_settings(path, given.get("name"), only=(*_FOR_TESTS, "plugin_option"))
+        settings |= found
+        tables = overlaid(tables, file.plugin_options)
+    settings |= {name: value for name, value in given.items() if value is not None}
+    tables = overlaid(tables, given.get("plugin_options") or {})
+    flags = SETTINGS["plugin_option"].syntax.parse(settings.get("plugin_option") or ())
+    return {name: settings.get(name) for name in _FOR_TESTS} | {
         "plugin_options": {name: table for name, table in tables.items() if name.startswith("admission")},
-        "plugin_option": [
-            each for each in ([flags] if isinstance(flags, str) else flags) if each.startswith("admission.")
-        ],
+        "plugin_option": [(path, value) for path, value in flags if path.startswith("admission.")],
     }
 
 

@@ -31,11 +31,12 @@ from trimaran.hooks.loader import Plugins
 from trimaran.node import ConfigError, Node, NodeConfig
 from trimaran_backup.launcher import LONG_STOP_S, Launcher
 from trimaran_client.file_locks import LockFile
+from trimaran_host.backup_failures import BackupFailures
 from trimaran_host.client_log import hide_client_keys
 from trimaran_host.closed_store import guest_settings
 from trimaran_host.default_cache import open_with_cache
 from trimaran_host.ports import record_ports
-from trimaran_host.process import tune_process
+from trimaran_host.process import is_own_output, tune_process
 from trimaran_host.rollback import finish_downgrade, wait_for_rollback
 from trimaran_host.shared.decision import Role, Step
 from trimaran_host.shared.launch import HOSTED
@@ -43,7 +44,7 @@ from trimaran_host.shared.notices import NoticeLog
 from trimaran_host.shared.participant import Participant
 from trimaran_host.shared.releases import PROTOCOL, is_too_old, series
 from trimaran_host.shared.run_directory import RunDirectory, write_failure
-from trimaran_host.shared.terms import StoreConflictError, Terms
+from trimaran_host.shared.terms import StoreConflictError, Terms, environment_hash
 from trimaran_host.sharing import IDLE_POLL_S, POLL_S, RETRY_S, sharing, wait_for_lock
 from trimaran_host.starting.logs import node_logger
 from trimaran_host.starting.program import run_node
@@ -120,6 +121,7 @@ def _resolved(data_dir: Path, settings: bytes) -> Resolved:
     keywords, ignored, doubtful = pickle.loads(settings)  # noqa: S301  # from the process that has started this one
     resolved = resolve({"log_level": "info", **keywords, "data_dir": data_dir})
     _check_restartable(resolved.config)
+    _check_audit_log(resolved.config)
     return resolved._replace(ignored=ignored, doubtful=doubtful)
 
 
@@ -135,6 +137,15 @@ def _check_restartable(config: NodeConfig) -> None:
                     f"a shared store cannot use the storage {plugin.name}, which would lose its data with the host "
                     "process: use a temporary directory, or open_node_blocking"
                 )
+
+
+def _check_audit_log(config: NodeConfig) -> None:
+    file = config.plugin_options.get("observer.audit", {}).get("file")
+    if file and is_own_output(file):
+        raise ConfigError(
+            f"audit_log cannot be {file} in a shared store, whose host process does not have the program's output: use "
+            "a file, or in a container /proc/1/fd/1"
+        )
 
 
 def _described(error: BaseException, run: RunDirectory) -> dict[str, str]:
@@ -158,6 +169,8 @@ class _Host:
     def __init__(self, run: RunDirectory, lock: int, role: Role, terms: Terms) -> None:
         self._run, self._role, self._terms = run, role, terms
         self.lock = LockFile(run.host_lock, lock)
+        #: Taken now, because importing a plugin may change the variables.
+        self._environment = environment_hash(os.environ)
         #: What a stop cancels: the whole start, which may wait for other members; later only the wait for the stop.
         self._until_stop = trio.CancelScope()
         #: A client closes a connection just before it leaves, and so does a successor before it takes over.
@@ -177,10 +190,21 @@ class _Host:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._stop_on_signal)
             with self._until_stop:
-                if not is_successor or await succeed(Participant(self._run, self._terms, self.lock.fileno()), resolved):
-                    await self._serve(resolved)
+                successor = Participant(self._run, self._terms, self.lock.fileno(), self._environment)
+                earlier = self._run.read_terms()
+                if not is_successor or await succeed(successor, resolved):
+                    await self._serve(self._beside(earlier, resolved))
             nursery.cancel_scope.cancel()
         _LOG.info("stopped")
+
+    def _beside(self, earlier: Terms | None, resolved: Resolved) -> Resolved:
+        """Keep the data readable for an older release whose clients remain, because the reload may yet be aborted."""
+        if earlier is None or series(earlier.version) >= series(trimaran.__version__):
+            return resolved
+        if earlier.digest not in self._run.observe_locks().clients:
+            return resolved
+        _LOG.info("keeping the cluster version, because clients of %s remain", earlier.version)
+        return resolved._replace(config=replace(resolved.config, keeps_version=True))
 
     async def _serve(self, resolved: Resolved) -> None:
         run, values, terms = self._run, resolved.values, self._run.read_terms() or self._terms
@@ -198,7 +222,11 @@ class _Host:
             self._watcher.is_member = lambda: was_member
         serving = trio.CancelScope()
         launcher = Launcher(
-            serving.cancel, swaps=True, is_handing_over=self._is_handing_over, on_long_stop=self._on_long_stop
+            serving.cancel,
+            swaps=True,
+            is_handing_over=self._is_handing_over,
+            on_long_stop=self._on_long_stop,
+            on_upload=BackupFailures(run, self._environment).note_upload,
         )
 
         def open_node(config: NodeConfig) -> AbstractAsyncContextManager[Node]:

@@ -1,7 +1,7 @@
 """The settings of a host for commands (trimaran_host/shared/guest.py): the program's storage, limits and checks.
 
 It has no listener, runs no task, and raises the cluster version no further than the floor.
-A check that it cannot load fails closed, and so does the backup.
+A check that it cannot load fails closed, and so does the backup. Each refusal has the command that lifts it.
 """
 
 from __future__ import annotations
@@ -16,13 +16,17 @@ from trimaran.file_status import exists
 from trimaran.hooks.loader import ADMISSION, OBSERVER, installed
 from trimaran.node import ConfigError
 from trimaran.runtime.storage.repair_files import is_clustered
+from trimaran_host.process import is_own_output
 from trimaran_host.shared.releases import series
 from trimaran_host.shared.run_directory import RunDirectory
+from trimaran_host.starting.copies import audit_log_in, is_adopted_by_variable
+from trimaran_settings.backup_mark import HAD_BACKUP
 from trimaran_settings.keywords import Resolved, resolve
-from trimaran_settings.protections import BACKUP, named, table_of
-from trimaran_settings.record import FILE, Record, read_record, without
+from trimaran_settings.protections import AUDIT_LOG, BACKUP, forget_command, named, selection_of, table_of
+from trimaran_settings.record import FILE, UNRECORDED, Record, read_record, without
+from trimaran_support.belongings import read_belongings
 
-_REQUIRED: Final = ("storage", "log_storage", "wrappers", "authorization")
+_REQUIRED: Final = ("storage", "log_storage", "wrappers")
 #: A host of an earlier release leaves the record as it is.
 _RECORDED_SINCE: Final = [0, 6]
 _CHANGES_USERS: Final = re.compile(r"\.Auth/(Auth(Enable|Disable)|(User|Role)(Add|Delete|Change|Grant|Revoke))")
@@ -40,20 +44,35 @@ def guest_settings(run: RunDirectory) -> Resolved:
             f"{run.data_dir} belongs to a member of a cluster: start it, or use another member's endpoint"
         )
     record = _record(run)
+    missing = [name for name in _checks(record) if not _is_installed(table_of(name))]
+    if _has_foreign_audit_log(run, record):
+        missing.append(AUDIT_LOG)
+    record = without(record, missing)
     lacking = [name for name in record.incomplete if name in _REQUIRED]
     if "wrappers" in stored and "wrappers" not in record.settings:
         lacking.append("wrappers")
     if lacking:
         raise ConfigError(f"{run.data_dir} is closed, and only its program has the setting {lacking[0]}: {_ADVICE}")
-    missing = [name for name in _checks(record) if not _is_installed(table_of(name))]
-    is_unchecked = "admission" in record.incomplete or not set(missing).isdisjoint(record.protections)
-    record = without(record, missing)
+    absent = _absent_protections(record)
+    advice = (
+        f"{_ADVICE}, or first run `{forget_command(run.data_dir, absent)}`. The program's next start brings its "
+        "protections back"
+    )
+    if "authorization" in record.incomplete:
+        raise ConfigError(f"{run.data_dir} is closed, and only its program has the setting authorization: {advice}")
     keywords = {"storage": stored.get("state"), "log_storage": stored.get("log"), **record.settings}
     resolved = resolve(keywords | {"data_dir": run.data_dir, "log_level": "info"}, may_name_code=False)
-    checks: list[AdmissionCheck] = []
-    if is_unchecked:
+
+    def closed_store(request: Request) -> str | None:
+        return _unchecked_write(request, advice)
+
+    def backup_not_running(request: Request) -> str | None:
+        return _unarchived_write(request, advice)
+
+    checks: list[AdmissionCheck] = []  # their names appear in the errors
+    if any(name != BACKUP for name in absent):
         checks.append(AdmissionCheck(closed_store))
-    if BACKUP in record.protections:
+    if BACKUP in absent:
         checks.append(AdmissionCheck(backup_not_running, every_request=True))
     config = replace(
         resolved.config,
@@ -62,7 +81,8 @@ def guest_settings(run: RunDirectory) -> Resolved:
         keeps_alarm=True,
         keeps_version=True,
         is_for_commands=True,
-        has_log_reader=BACKUP in record.protections,  # the program's next start archives the log
+        # The program's next start archives the log, even if its backup was forgotten for this command.
+        has_log_reader=BACKUP in absent or exists(run.data_dir / HAD_BACKUP),
         has_earlier_clients=record.has_network,
     )
     return resolved._replace(config=config)
@@ -72,19 +92,41 @@ def _checks(record: Record) -> list[str]:
     return [name for setting in ("admission", "observers") for name in named(setting, record.listed(setting))]
 
 
+def _has_foreign_audit_log(run: RunDirectory, record: Record) -> bool:
+    """Whether the recorded audit log is that of the store's original, or was its program's output."""
+    tables = record.settings.get("plugin_options", {})
+    file = tables.get("observer.audit", {}).get("file")
+    if not file:
+        return False
+    if is_own_output(file):
+        return True
+    return read_belongings(run.data_dir).is_originals(audit_log_in(tables)) and not is_adopted_by_variable(run.data_dir)
+
+
+def _absent_protections(record: Record) -> list[str]:
+    """Those that this host does not run, and whose absence refuses a command."""
+    found = []
+    for name in record.protections:
+        setting, plugin = selection_of(name)
+        is_check = setting in ("authorization", "admission", "observers")
+        if name == BACKUP or (is_check and plugin not in record.listed(setting)):
+            found.append(name)
+    return found
+
+
 def _is_installed(table: str) -> bool:
     kind, _, name = table.partition(".")
     return any(point.name == name for point in installed(ADMISSION if kind == "admission" else OBSERVER))
 
 
-def closed_store(request: Request) -> str | None:
-    """Refuse writes that only the store's program could check. This admission check's name appears in the error."""
+def _unchecked_write(request: Request, advice: str) -> str | None:
+    """Refuse writes that only the store's program could check or record."""
     if request.puts or request.deletes or request.rpc.endswith(("/LeaseRevoke", "/Compact")):
-        return f"the store is closed, and only its program can check this write: {_ADVICE}"
+        return f"the store is closed, and only its program can check this write: {advice}"
     return None
 
 
-def backup_not_running(request: Request) -> str | None:
+def _unarchived_write(request: Request, advice: str) -> str | None:
     """Refuse writes that the backup would lack. A command never runs it, because the directory may be a copy.
 
     Locks are allowed, as a restore has no use for them. They are released by revoking their leases.
@@ -95,7 +137,7 @@ def backup_not_running(request: Request) -> str | None:
     else:
         changes_data = bool(request.deletes) or not all(_is_lock(each.key, each.lease) for each in request.puts)
     if changes_data or _CHANGES_USERS.search(request.rpc):
-        return f"the store is closed, so its backup would lack this write: {_ADVICE}"
+        return f"the store is closed, so its backup would lack this write: {advice}"
     return None
 
 
@@ -111,5 +153,4 @@ def _record(run: RunDirectory) -> Record:
         return record
     if exists(run.terms):  # a program has run with settings that it did not record, such as an audit log
         raise ConfigError(f"{run.data_dir} has no current {FILE}, which commands need: start the store's program once")
-    # Nothing is known about the program's checks.
-    return Record({"auto_compaction_retention": "0"}, ["admission"], has_network=False, protections=[])
+    return UNRECORDED

@@ -1,7 +1,9 @@
 """Settings for a process that runs nothing but a node."""
 
 import gc
+import os
 from contextlib import suppress
+from pathlib import Path
 
 from trimaran.platforms import resource
 
@@ -12,6 +14,13 @@ def tune_process() -> None:
     # Calls leave nothing to the garbage collector, so it can run less often.
     gc.set_threshold(50_000, 20, 20)
     _raise_file_limit()
+
+
+def is_own_output(file: str | Path) -> bool:
+    """Whether the path leads to this process's standard output, as /dev/stdout does. A host's is `host.log`."""
+    with suppress(OSError):  # opening the file reports it
+        return os.path.samestat(os.stat(file), os.fstat(1))
+    return False
 
 
 def _raise_file_limit() -> None:

@@ -15,7 +15,7 @@ from trimaran.state.version import Version
 from trimaran_client.embedded.task_calls import LocalUnaryCall
 from trimaran_host.shared.releases import CLUSTER_VERSIONS, series
 from trimaran_host.shared.run_directory import RunDirectory
-from trimaran_host.shared.terms import Terms
+from trimaran_host.shared.terms import DEFAULT, Terms
 from trimaran_host.sharing import POLL_S, RETRY_S, poll_until, wait_for_lock
 from trimaran_server.node import Node
 
@@ -26,7 +26,8 @@ _LOG: Final = logging.getLogger("trimaran")
 
 async def wait_for_rollback(run: RunDirectory, node: trimaran.node.Node, own: Terms) -> None:
     """Returns once the terms and the data are those of an earlier release, because all clients have those terms."""
-    older = [own._replace(version=version) for version in CLUSTER_VERSIONS if series(version) < series(own.version)]
+    settings = {name: text for name, text in own.settings.items() if text != DEFAULT}  # 0.9 has no such entries
+    older = [Terms(version, settings) for version in CLUSTER_VERSIONS if series(version) < series(own.version)]
 
     def wanted() -> Terms | None:
         clients = run.observe_locks().clients

@@ -25,6 +25,7 @@ from trimaran.failures import StartupError
 from trimaran.file_status import exists
 from trimaran.hooks.frontend import FrontendOptions
 from trimaran.hooks.loader import Plugins, make_options
+from trimaran.hooks.storage import StorageError
 from trimaran.node import Node
 from trimaran_client.embedded.task_calls import LocalUnaryCall
 from trimaran_client.file_locks import LockFile
@@ -63,7 +64,8 @@ async def sharing(
     try:
         run.socket.unlink(missing_ok=True)
         if is_programs_own:
-            listen()
+            with _socket_explained(run):
+                listen()
         async with trio.open_nursery() as nursery:
             if is_own_frontend:
                 node.frontends.append(frontend)
@@ -85,6 +87,18 @@ async def sharing(
             with suppress(OSError):  # the next host removes it
                 if lock.is_in_place():
                     path.unlink()
+
+
+@contextmanager
+def _socket_explained(run: RunDirectory) -> Iterator[None]:
+    try:
+        yield
+    except OSError as error:
+        raise StorageError(
+            f"a shared store needs a Unix socket in {run.path}, but none can be created there ({error}). If the mount "
+            "cannot hold one, as some shared folders of Docker, VirtualBox and WSL cannot, use a local disk or a named "
+            "volume; or use open_node_blocking, which needs no socket"
+        ) from error
 
 
 def _new_frontend(node: Node) -> EtcdFrontend:

@@ -15,7 +15,7 @@ from typing import Final
 import trio
 
 from trimaran.hooks.loader import Plugins
-from trimaran.node import ConfigError, check_plugins
+from trimaran.node import ConfigError, NodeConfig, check_plugins
 from trimaran_host.ports import check_new_ports
 from trimaran_host.shared.decision import Role, Step
 from trimaran_host.shared.differences import differences
@@ -23,27 +23,48 @@ from trimaran_host.shared.participant import Participant
 from trimaran_host.shared.run_directory import RunDirectory
 from trimaran_host.shared.terms import Terms
 from trimaran_host.sharing import POLL_S
+from trimaran_host.starting.copies import places_of
 from trimaran_host.starting.logs import node_logger
-from trimaran_host.starting.refusals import require_recorded
-from trimaran_host.starting.sequence import backup_start
+from trimaran_host.starting.sequence import backup_start, require_protected
 from trimaran_settings.keywords import Resolved
 from trimaran_settings.preflight import are_required
 from trimaran_settings.protections import AUDIT_LOG, named
 from trimaran_settings.selection import check_options
 
+#: Other successors wait meanwhile.
+_PROBE_S: Final = 10.0
 _LOG: Final = logging.getLogger("trimaran")
 
 
 async def succeed(successor: Participant, resolved: Resolved) -> bool:
     """Wait until the old host has exited. False if the change is no longer due. Raises OSError, or a StartupError."""
     running = successor.run.read_terms() or successor.terms
+    if running == successor.terms and not await _reaches_backup(resolved.config):
+        return False
     await _check(successor.run, running, successor.terms, resolved)
     if await successor.next_step(Role.SUCCESSOR, POLL_S) is not Step.SUCCEED:
         return False
-    _LOG.info("taking over: %s", "; ".join(map(str, differences(successor.terms, running))))
+    reason = "; ".join(map(str, differences(successor.terms, running)))
+    _LOG.info("taking over: %s", reason or "the same settings, with other variables")
     with successor.take_lock() as old:
         while not old.try_lock():  # noqa: ASYNC110  # a wait for flock cannot be cancelled
             await trio.sleep(POLL_S)
+    return True
+
+
+async def _reaches_backup(config: NodeConfig) -> bool:
+    """Whether it could do better than a host with the same terms, whose uploads fail (backup_failures.py)."""
+    if not (url := places_of(config).backup):
+        return False
+    from trimaran_backup.errors import ArchiveError
+    from trimaran_backup.places import check_writable
+
+    try:
+        with trio.fail_after(_PROBE_S):
+            await trio.to_thread.run_sync(check_writable, url, config.data_dir, abandon_on_cancel=True)
+    except (ArchiveError, trio.TooSlowError) as error:
+        _LOG.info("not taking over: this process cannot write to the backup either: %r", error)
+        return False
     return True
 
 
@@ -52,19 +73,21 @@ async def _check(run: RunDirectory, running: Terms, own: Terms, resolved: Resolv
     check_options(config, plugins)
     installed = [each for each in config.observers if isinstance(each, str)]
     await check_plugins(replace(config, observers=installed), plugins, log)
+    # Only an open observer says whether it is required. It is opened beside the old host only if the answer matters.
+    waived = run.observe().waived
+    known = [AUDIT_LOG, *running.protections()]
+    new = {name: each for name, each in named("observers", config.observers).items() if name not in known}
+    if_optional = waived | {(own.digest, name) for name in new}
+    outcomes = [(own.standing(running, each), own.gains(running, each)) for each in (waived, if_optional)]
+    if outcomes[0] != outcomes[1]:
+        flags = await are_required(list(new.values()), config, plugins, log)
+        run.waive(own, [name for name, is_required in zip(new, flags, strict=True) if not is_required])
+    await require_protected(config, plugins, log)
     if backup := backup_start(config, plugins, log):
         await backup.check()
     if os.path.isabs(audit := config.plugin_options.get("observer.audit", {}).get("file", "")):
         _check_audit_log(audit)
     check_new_ports(run, config)
-    # Only an open observer says whether it is required. It is opened beside the old host only if the answer matters.
-    waived = run.observe().waived
-    known = [AUDIT_LOG, *running.protections()]
-    new = {name: each for name, each in named("observers", config.observers).items() if name not in known}
-    if own.standing(running, waived) is not own.standing(running, waived | {(own.digest, name) for name in new}):
-        flags = await are_required(list(new.values()), config, plugins, log)
-        run.waive(own, [name for name, is_required in zip(new, flags, strict=True) if not is_required])
-    await require_recorded(config, plugins, log)
 
 
 def _check_audit_log(path: str) -> None:

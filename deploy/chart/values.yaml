@@ -92,6 +92,7 @@ restore:
   # The URL of a continuous backup, s3://BUCKET/PREFIX/ for the CronJob's newest snapshot, or the URL of one snapshot.
   url: ""
   # More flags for `trimaran snapshot restore`, such as --to=2027-01-31T09:30:00Z or --bump-revision.
+  # To continue the old cluster's continuous backup, add --adopt.
   extraArgs: []
 
 # Continues from one member's data after the loss of a quorum. deploy/README.md has the steps.

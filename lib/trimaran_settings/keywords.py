@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -20,13 +20,15 @@ from trimaran_support.locations import expand_once
 class Resolved(NamedTuple):
     """The result of `resolve`.
 
-    `values` has every setting. `ignored` describes those of etcd's that have no effect here.
+    `values` has every setting, and `given` the names of those that were not omitted. `ignored` describes those of
+    etcd's that have no effect here.
     """
 
     config: NodeConfig
     values: Mapping[str, Any]
     ignored: list[str]
     doubtful: tuple[str, ...]
+    given: frozenset[str]
 
 
 def check_names(keywords: Mapping[str, Any]) -> None:
@@ -39,14 +41,43 @@ def without_file(keywords: Mapping[str, Any]) -> dict[str, Any]:
     return identified(_merged(keywords)[0])
 
 
+def with_product_file(keywords: Mapping[str, Any], product: Any) -> dict[str, Any]:
+    """Add the settings of a second file to keywords whose `config_file` is a member's.
+
+    Raises ConfigError if the files disagree: either order would drop some check or backup in silence.
+    """
+    given = {name: value for name, value in keywords.items() if value is not None}
+    member, members_settings = read_settings(given["config_file"], given.get("name"))
+    file, settings = read_settings(product, None)
+    settings.pop("data_dir", None)  # the location says where the store is
+    shared = (settings.keys() & members_settings.keys()) - given.keys()
+    disputed = [SETTINGS[name].key for name in sorted(shared) if settings[name] != members_settings[name]]
+    for table in file.plugin_options.keys() & member.plugin_options.keys():
+        ours, theirs = file.plugin_options[table], member.plugin_options[table]
+        if overlaid(ours, theirs) != overlaid(theirs, ours):
+            disputed.append(f"[plugins.{table}]")
+    if disputed:
+        raise ConfigError(
+            f"{file.path} and {member.path} have different values for {', '.join(disputed)}: keep only one"
+        )
+    tables = overlaid(file.plugin_options, checked_tables(given.get("plugin_options", {})))
+    return {**settings, **given, "plugin_options": tables}
+
+
+def read_settings(path: Any, name: str | None, only: Container[str] | None = None) -> tuple[ConfigFile, dict[str, Any]]:
+    """Read a file, and parse its settings: all, or those in `only`. `name` selects a member. Raises ConfigError."""
+    try:
+        file = read_config_file(Path(expand_once(path)), name, needs_member=only is None)
+        return file, file.settings(only)
+    except ConfigFileError as error:
+        raise ConfigError(str(error)) from error
+
+
 def _merged(keywords: Mapping[str, Any]) -> tuple[dict[str, Any], ConfigFile]:
     given = {name: value for name, value in keywords.items() if value is not None}
     if "config_file" in given:
-        try:
-            file = read_config_file(Path(expand_once(given.pop("config_file"))), given.get("name"))
-            given = {**file.settings(), **given}
-        except ConfigFileError as error:
-            raise ConfigError(str(error)) from error
+        file, settings = read_settings(given.pop("config_file"), given.get("name"))
+        given = {**settings, **given}
     else:
         file = ConfigFile(Path())
         given.setdefault("data_dir", "default.trimaran")  # whatever its name: existing stores are there
@@ -65,4 +96,4 @@ def resolve(keywords: Mapping[str, Any], *, may_name_code: bool = True) -> Resol
     given = identified(given) if may_name_code else given
     values = complete({"listen_client_urls": (), **given})
     config = node_config(given["plugin_options"], values, default_peer_urls=())
-    return Resolved(config, values, file.ignored(), tuple(doubts(values, file, keywords, config)))
+    return Resolved(config, values, file.ignored(), tuple(doubts(values, file, keywords, config)), frozenset(given))

@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from trimaran.hooks.loader import PluginError, Plugins
 from trimaran.hooks.option_fields import option_fields
-from trimaran.runtime.base.config import NodeConfig
+from trimaran.runtime.base.config import ConfigError, NodeConfig
 from trimaran_settings import syntax
 from trimaran_settings.build import complete
 from trimaran_settings.declared import anchored, each_path
@@ -49,6 +49,26 @@ def with_absolute_paths(given: Mapping[str, Any], config: NodeConfig) -> dict[st
         names = map(str.strip, outputs.split(","))
         found["log_outputs"] = ",".join(each if each in _STREAMS else _absolute(each) for each in names)
     return found | _option_settings(given["plugin_options"], values, config)
+
+
+def require_fixed_places(config: NodeConfig) -> None:
+    """Raise ConfigError for a relative backup or audit log, unless it is the same as from the store's parent folder.
+
+    Otherwise a script with the same settings would begin a second one in its own working directory.
+    """
+    home = os.path.dirname(os.path.realpath(config.data_dir))
+    for name, table, option in (("backup_url", BACKUP, "url"), ("audit_log", "observer.audit", "file")):
+        value = config.plugin_options.get(table, {}).get(option)
+        if not isinstance(value, str | Path):
+            continue
+        path = os.path.expanduser(value)
+        if os.path.isabs(path) or path_mistake(path):  # a URL counts as a mistake too
+            continue
+        if os.path.realpath(path) != os.path.realpath(os.path.join(home, path)):
+            raise ConfigError(
+                f"{name} is the relative path {path}, so each working directory would get its own: make it absolute, "
+                f"or run every process in {home}"
+            )
 
 
 def _option_settings(tables: PluginOptions, values: Mapping[str, Any], config: NodeConfig) -> dict[str, Any]:

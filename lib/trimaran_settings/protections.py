@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import shlex
 from collections import Counter
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Mapping
 from pathlib import Path
 from typing import Any, Final
 
@@ -18,7 +18,7 @@ BACKUP_KEY: Final = "backup_key_file"
 QUOTA: Final = "quota_backend_bytes"
 RETENTION: Final = "auto_compaction_retention"
 WHEN_FULL: Final = "auto_compact_when_full"
-#: A store also requires these once it has had them, with any value. The last counts only if it is false.
+#: These are not protections: a store keeps their values until a process passes others (limits.py).
 LIMITS: Final = (QUOTA, RETENTION, WHEN_FULL)
 #: The keywords that select protecting plugins, and the kinds of those plugins.
 SETTINGS: Final = {
@@ -30,6 +30,11 @@ SETTINGS: Final = {
 }
 #: The authorizer of a store that has selected none.
 DEFAULT_AUTHORIZER: Final = "rbac"
+#: For containers without a shell: the names for `trimaran forget`, and the directory for `trimaran backup adopt`.
+FORGET_VARIABLE: Final = "TRIMARAN_FORGET"
+ADOPT_VARIABLE: Final = "TRIMARAN_ADOPT"
+#: Stands for the checks of a store that has no record, such as a restored one.
+UNKNOWN_CHECKS: Final = "admission=unknown"
 
 
 def named(setting: str, plugins: Iterable[Any]) -> dict[str, Any]:
@@ -77,6 +82,19 @@ def omitted(earlier: Collection[str], selected: Collection[str], protecting: Col
 
 def _kind(name: str) -> str:
     return name.partition("=")[0]
+
+
+def with_backup_key(names: Iterable[str]) -> list[str]:
+    """To forget a backup is to forget its key too."""
+    names = list(names)
+    if BACKUP in names and BACKUP_KEY not in names:
+        names.append(BACKUP_KEY)
+    return names
+
+
+def forgotten_in(environment: Mapping[str, str]) -> list[str]:
+    """The protections and limits that a process with these variables may omit."""
+    return with_backup_key(environment.get(FORGET_VARIABLE, "").replace(",", " ").split())
 
 
 def forget_command(data_dir: Path, names: Iterable[str]) -> str:

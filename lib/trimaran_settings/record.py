@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import json
 import os
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Mapping
 from contextlib import suppress
 from copy import deepcopy
 from pathlib import Path
@@ -24,10 +24,20 @@ from trimaran.runtime.base.config import ConfigError, NodeConfig
 from trimaran_settings import protections
 from trimaran_settings.backup_mark import BEGAN_EMPTY, HAD_BACKUP
 from trimaran_settings.declared import DeclaredOptions
+from trimaran_settings.limits import Limits, parse_limits
 from trimaran_settings.model import PLUGIN_KINDS
 from trimaran_settings.plugin_files import listed
 from trimaran_settings.plugin_options import PluginOptions
-from trimaran_settings.protections import BACKUP, BACKUP_KEY, QUOTA, RETENTION, WHEN_FULL, named, selection_of, table_of
+from trimaran_settings.protections import (
+    BACKUP,
+    BACKUP_KEY,
+    QUOTA,
+    RETENTION,
+    UNKNOWN_CHECKS,
+    named,
+    selection_of,
+    table_of,
+)
 from trimaran_settings.targets import DEFAULTS
 from trimaran_support.secrets import without_secrets
 
@@ -38,8 +48,6 @@ _KINDS: Final = {
     name: PLUGIN_KINDS[name] for name in ("storage", "log_storage", "wrappers", "services", *protections.SETTINGS)
 }
 _KEYS: Final = {*_VALUES, *_KINDS, "plugin_options", "auto_compaction_retention"}
-#: With this retention, a command drops history only for a write that does not fit.
-_CENTURY: Final = "876000h"
 #: Replaces the first byte of a record that could not be updated.
 _OUTDATED: Final = b"!"
 
@@ -51,8 +59,7 @@ class Record(NamedTuple):
     incomplete: list[str]
     has_network: bool
     protections: list[str]
-    #: The keywords among protections.LIMITS that the program has passed.
-    limits: Sequence[str] = ()
+    limits: Limits = Limits()
 
     def listed(self, setting: str) -> list[str]:
         return [name for name in self.settings.get(setting, "").split(",") if name]
@@ -66,6 +73,17 @@ class Record(NamedTuple):
         missing = {"admission" if each == "observers" else each for each in missing} & protections.SETTINGS.keys()
         others = [each for each in self.incomplete if each not in protections.SETTINGS]
         return self._replace(incomplete=[*others, *sorted(missing)], protections=names)
+
+    def with_limits(self, limits: Limits) -> Record:
+        others = {name: value for name, value in self.settings.items() if name not in (QUOTA, RETENTION)}
+        return self._replace(settings=others | limits.for_commands(), limits=limits)
+
+    def as_json(self) -> dict[str, Any]:
+        return self._asdict() | {"limits": self.limits.as_json()}
+
+
+#: What a command assumes of a store without a record: it may have any check, and may need all of its history.
+UNRECORDED: Final = Record({RETENTION: "0"}, ["admission"], has_network=False, protections=[UNKNOWN_CHECKS])
 
 
 def make_record(given: Mapping[str, Any], options: PluginOptions, *, has_network: bool) -> Record:
@@ -122,26 +140,25 @@ def _path(data_dir: Path) -> Path:
     return data_dir / FILE if is_used(data_dir) else data_dir / "trimaran.run" / FILE
 
 
-def selected_limits(config: NodeConfig) -> list[str]:
-    member = config.member()
-    is_given = {
-        QUOTA: config.quota_backend_bytes != 0,
-        RETENTION: member.has_retention,
-        WHEN_FULL: not member.auto_compact_when_full,
-    }
-    return [name for name in protections.LIMITS if is_given[name]]
+def with_recorded_limits(config: NodeConfig, given: Collection[str]) -> NodeConfig:
+    """Use the store's last values for the limits that are not among the `given` keywords. Raises ConfigError."""
+    record = _read(config.data_dir, may_be_outdated=True)
+    return record.limits.taking(given, Limits.of(config)).applied_to(config) if record else config
+
+
+def update_limits(config: NodeConfig) -> None:
+    """For a server, which writes no record, but may run on a program's directory. Raises ConfigError, or OSError."""
+    record = _read(config.data_dir, may_be_outdated=True)
+    if record and record.limits != Limits.of(config):
+        _rewrite(config.data_dir, record.with_limits(Limits.of(config)))
 
 
 def write_record(config: NodeConfig, protecting: list[str]) -> None:
     """Record the settings of a node that has started. Raises OSError."""
     given = {name: getattr(config, name) for name in (*_VALUES, *_KINDS)}
     record = make_record(given, config.plugin_options, has_network=config.has_network)
-    if not config.member().compacts_when_full:
-        record.settings[RETENTION] = "0"
-    elif config.auto_compaction_retention:
-        record.settings[RETENTION] = _CENTURY  # the program's next run applies its retention
-    record = record.with_protections(protecting)._replace(limits=selected_limits(config))
-    path, content = _path(config.data_dir), _encoded(record._asdict())
+    record = record.with_protections(protecting).with_limits(Limits.of(config))
+    path, content = _path(config.data_dir), _encoded(record.as_json())
     with suppress(OSError):  # a missing or unreadable file is replaced
         if path.read_bytes() == content:
             return
@@ -165,21 +182,26 @@ def without(record: Record, names: Collection[str]) -> Record:
 
 
 def forget(data_dir: Path, names: Collection[str]) -> None:
-    """Remove these protections and limits from the store's record. Raises ConfigError, or OSError."""
+    """Remove these protections from the store's record, and reset these limits. Raises ConfigError, or OSError."""
     record = _read(data_dir, may_be_outdated=True)
     if record is None:
         if BACKUP in names:  # a server's store has only the marks
             for mark in (BEGAN_EMPTY, HAD_BACKUP):
                 (data_dir / mark).unlink(missing_ok=True)
+        if UNKNOWN_CHECKS in names:
+            content = _encoded(UNRECORDED.with_protections([]).as_json())
+            replace_file(_path(data_dir), content, like=data_dir / "format")
         return
     record = without(record, [name for name in names if name not in protections.LIMITS])
     record = record.with_protections([name for name in record.protections if name not in names])
-    record = record._replace(limits=[name for name in record.limits if name not in names])
-    if QUOTA in names:
-        del record.settings[QUOTA]
-    if {RETENTION, WHEN_FULL}.isdisjoint(record.limits):
-        record.settings.pop(RETENTION, None)
-    path, content = _path(data_dir), _encoded(record._asdict())
+    if not set(names).isdisjoint(protections.LIMITS):
+        record = record.with_limits(record.limits.taking(names, Limits()))
+    _rewrite(data_dir, record)
+
+
+def _rewrite(data_dir: Path, record: Record) -> None:
+    """Replace an existing record. An outdated one stays outdated."""
+    path, content = _path(data_dir), _encoded(record.as_json())
     if path.read_bytes().startswith(_OUTDATED):
         content = _OUTDATED + content[1:]
     replace_file(path, content, like=path)
@@ -212,9 +234,17 @@ def read_protections(data_dir: Path) -> list[str]:
 
 
 def read_required(data_dir: Path) -> list[str]:
-    """The protections and limits without which no node starts here. A server records none. Raises ConfigError."""
+    """The protections without which no node starts here. A server records none. Raises ConfigError."""
     record = _read(data_dir, may_be_outdated=True)
-    return [*record.protections, *record.limits] if record else []
+    return record.protections if record else []
+
+
+def read_forgettable(data_dir: Path) -> list[str]:
+    """The names for which `forget` has an effect. Raises ConfigError, OSError."""
+    record = _read(data_dir, may_be_outdated=True)
+    if record is None:
+        return [*read_protections(data_dir), *[UNKNOWN_CHECKS] * is_used(data_dir)]
+    return [*record.protections, *record.limits.keywords()]
 
 
 def _read(data_dir: Path, *, may_be_outdated: bool) -> Record | None:
@@ -228,9 +258,7 @@ def _read(data_dir: Path, *, may_be_outdated: bool) -> Record | None:
         found = json.loads(b"{" + content[1:] if content.startswith(_OUTDATED) else content)
         record = Record(dict(found["settings"]), list(found["incomplete"]), bool(found["has_network"]), [])
         _check_harmless(record.settings)
-        # Before 0.9, only the settings show the limits.
-        limits = found.get("limits", record.settings)
-        record = record._replace(limits=[name for name in protections.LIMITS if name in limits])
+        record = record._replace(limits=parse_limits(found))
         names = list(map(str, found["protections"])) if "protections" in found else _implied_protections(record)
         # Release 0.6 forgot a backup by deleting its mark, and left the record as it was.
         has_mark = "limits" in found or exists(data_dir / HAD_BACKUP) or not is_used(data_dir)

@@ -51,6 +51,7 @@ from trimaran_cli.values import PluginOption, TimeType, UserPath
 from trimaran_settings.config_file import REMOVAL_MARK, RESTORE_MARK
 from trimaran_settings.plugin_files import loader_for
 from trimaran_settings.plugin_options import with_order_options
+from trimaran_support.belongings import adopt
 from trimaran_support.times import format_time
 from trimaran_tools.ownership import keeping_owner
 from trimaran_tools.plaintext import require_encrypted
@@ -308,6 +309,7 @@ class _Restore:
 
     def _restore(self, member: MemberFolder, config: NodeConfig) -> None:
         restored = self.fill(config)
+        adopt(config.data_dir)
         click.echo(f"Restored revision {restored.revision}{f' for {member.name}' if member.transport else ''}.")
 
     def _mark(self) -> None:

@@ -15,6 +15,7 @@ import trio
 from trimaran.hooks.loader import PluginError
 from trimaran.hooks.storage import StorageError
 from trimaran.node import DEFAULT_NAME, DEFAULT_PEER_URL, DEFAULT_TOKEN, ConfigError, NodeConfig
+from trimaran_cli.backup import print_adopt_step
 from trimaran_cli.ctl.gotext import quote
 from trimaran_cli.ctl.printer_keys import counted, printable
 from trimaran_cli.deployment.remedies import after_salvage
@@ -113,9 +114,11 @@ def salvage(
         raise click.ClickException(printable(str(error))) from error
     for line in [json.dumps(_as_json(salvaged))] if write_out == "json" else _lines(target, salvaged):
         click.echo(line)
-    if file := members_file(click.get_current_context()):
-        for line in after_salvage(file.resolve(), target.resolve()):
-            click.echo(line, err=True)
+    file = members_file(click.get_current_context())
+    if file and (steps := list(after_salvage(file.resolve(), target.resolve()))):
+        click.echo("\n".join(steps), err=True)
+    else:
+        print_adopt_step(target)
     if not salvaged.report.is_complete:
         raise click.exceptions.Exit(INCOMPLETE)
 

@@ -6,6 +6,7 @@ docs/decisions.md#a-shared-store has the reasons for the design.
 releases.py        which releases may run beside this one
 terms.py           a process's release and settings, and how they compare with the host's
 decision.py        the states of a store, and what each process does in them
+foreign_folder.py  takes over the run directory of another user
 run_directory.py   the files through which the host and its clients find each other
 participant.py     the loop that carries out the decisions
 notices.py         passes a host's warnings to its clients' logs
@@ -67,6 +68,8 @@ the terms.
   the host's `_sweep` (`trimaran_host/sharing.py`) revokes the leases that the file lists.
 - If a program asks for other storage, encryption or access control than the host has: `conflict` (`differences.py`)
   returns the `StoreConflictError` (`terms.py`) that opening raises.
+- If a program has a protection that the host lacks, but may not replace it: `unprotected` (`differences.py`) returns
+  that error too.
 - If a program has other settings, or another version of trimaran: `Terms.standing` (`terms.py`) classifies the
   difference, and `log_standing` (`differences.py`) warns that the change is pending.
 - If the last program with the old terms has left: `_is_due` (`decision.py`) finds that the pending change is due, and

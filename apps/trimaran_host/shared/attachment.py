@@ -29,15 +29,16 @@ from trimaran_client.remote.endpoint import ServerEndpoint, parse_endpoint
 from trimaran_client.remote.visits import Visits
 from trimaran_client.system import SYSTEM
 from trimaran_client.tasks import Tasks
-from trimaran_host.shared.decision import OwnState, Role, Step, StoreState
-from trimaran_host.shared.differences import conflict, log_standing
+from trimaran_host.shared.decision import Facts, OwnState, Role, Step, StoreState
+from trimaran_host.shared.differences import conflict, log_standing, unprotected
 from trimaran_host.shared.launch import launch, leave
 from trimaran_host.shared.notices import NoticeReader
 from trimaran_host.shared.participant import POLL_S, Participant
 from trimaran_host.shared.plan import DefaultTimeout, Plan
 from trimaran_host.shared.restarts import Restarts
 from trimaran_host.shared.run_directory import ClientFile, RunDirectory
-from trimaran_host.shared.terms import Standing, StoreConflictError, Terms
+from trimaran_host.shared.terms import Standing, StoreConflictError, Terms, environment_hash
+from trimaran_settings.protections import BACKUP, forgotten_in
 from trimaran_support.dial_errors import DialFailed
 
 #: A host that dies this often before it is ready was not just killed.
@@ -51,7 +52,7 @@ class Attachment(Participant):
     """A program's use of a shared store: `join`, then `leave` even if that fails. A forked child passes `parent`."""
 
     def __init__(self, plan: Plan, parent: Attachment | None = None) -> None:
-        super().__init__(RunDirectory(plan.data_dir), plan.terms)
+        super().__init__(RunDirectory(plan.data_dir), plan.terms, environment=environment_hash(plan.environment))
         self.plan, self.notices = plan, NoticeReader(self.run)
         self._visits, self._restarts = Visits(), Restarts()
         self._backoff, self._successor_at = Backoff(*_SUCCESSOR_RETRY_S, SYSTEM.random), -inf
@@ -71,18 +72,30 @@ class Attachment(Participant):
         is_opening = self._accepted is None
         await self._wait_until_served(timeout_s)
         running = self.facts.terms
-        is_pending = self.facts.standing(self.terms) is Standing.PENDING
-        if is_opening and is_pending and running and self.terms.adds(running, self.facts.waived):
+        if is_opening and running:
+            accepted, self._accepted = self._accepted, None  # so that another attempt is checked too
+            await self._check_opening(running, timeout_s)
+            self._accepted = accepted
+        return self.file
+
+    async def _check_opening(self, running: Terms, timeout_s: float | None) -> None:
+        """Raise if the host lacks something that is too slow to check at each dial."""
+        own, facts = self.terms, self.facts
+        standing = facts.standing(own)
+        is_swapping = standing is Standing.PENDING and own.adds(running, facts.waived)
+        has_new_observer = standing is not Standing.ADDING and own.gains(running, facts.waived)
+        if is_swapping or has_new_observer:
             await self._check_pending(running, timeout_s)
-        if is_opening and self.terms.restores and running and not running.restores:
+            with self.run.explained():
+                latest = self.run.observe()
+            if latest.terms == running and (error := unprotected(self.plan, running, latest, with_observers=True)):
+                raise error
+        if own.restores and not running.restores:
             from trimaran_host.shared.restore_check import (
                 require_current,  # only now, because it loads the backup's code
             )
 
-            accepted, self._accepted = self._accepted, None  # so that another attempt is checked too
-            await require_current(self.plan, running, self.facts)
-            self._accepted = accepted
-        return self.file
+            await require_current(self.plan, running, facts)
 
     async def _check_pending(self, running: Terms, timeout_s: float | None) -> None:
         """Raise now if a protection that takes effect only after the old processes could not start then.
@@ -166,12 +179,14 @@ class Attachment(Participant):
             raise DialFailed("its host was replaced while the client was connecting")
 
     async def apply_pending(self) -> None:
-        """Start a successor whenever its terms are due. Runs until it is cancelled."""
+        """Start a successor whenever its terms are due, or the host's backup fails. Runs until it is cancelled."""
+        has_backup = BACKUP in self.terms.protections()
         while True:
             await anyio.sleep(_PENDING_POLL_S)
             try:
                 is_pending = self.last_seen and self.last_seen != self.terms and not self.last_seen.is_server
-                if is_pending and self.turn(Role.CONNECTED_PROGRAM) is Step.SUCCEED:
+                may_be_due = is_pending or (has_backup and self.run.has_failing_backup())
+                if may_be_due and self.turn(Role.CONNECTED_PROGRAM) is Step.SUCCEED:
                     await self._replace_host()
             except (OSError, StartupError) as error:
                 LOG.error("the pending change to %s cannot take effect: %s", self.run.data_dir, error)
@@ -217,8 +232,12 @@ class Attachment(Participant):
         else:
             self._successor_error = None
         finally:
-            if not (self.facts.store is StoreState.SERVED and self.facts.terms == self.terms):
+            if not self._is_satisfied():
                 self._successor_at = SYSTEM.monotonic() + self._backoff.next_wait()
+
+    def _is_satisfied(self) -> bool:
+        facts = self.facts
+        return facts.store is StoreState.SERVED and facts.terms == self.terms and not facts.failed_environments
 
     def _failed(self, error: str) -> None:
         if self._restarts.failed(error, SYSTEM.monotonic()):
@@ -235,7 +254,7 @@ class Attachment(Participant):
         if facts.store is StoreState.SERVED:
             self._was_served = True
             restarts.served(now)
-            if facts.terms == self.terms:
+            if self._is_satisfied():
                 self._backoff.reset()
                 self._successor_at = -inf
             is_pausing = now < self._successor_at
@@ -269,11 +288,23 @@ class Attachment(Participant):
             return None
         if running is None:
             return None if self.last_seen else self.run.unknown_terms()
+        if facts.store is StoreState.SERVED:
+            facts = self.facts = self._forget_by_variable(running)
         is_opening, standing = self._accepted is None, facts.standing(self.terms)
         if running != self._accepted and (error := conflict(self.plan, running, facts, is_opening=is_opening)):
             return error
-        # Only a host that serves has said which of its protections are waived.
-        if facts.store is StoreState.SERVED and (running, standing) != (self._accepted, self._standing):
+        if facts.store is not StoreState.SERVED:  # only then has a host said which of its protections are waived
+            return None
+        if error := unprotected(self.plan, running, facts, with_observers=False):
+            return error
+        if (running, standing) != (self._accepted, self._standing):
             log_standing(self.plan, running, facts, is_opening=is_opening)
             self._accepted, self._standing = running, standing
         return None
+
+    def _forget_by_variable(self, running: Terms) -> Facts:
+        """Waive the host's protections that this program omits on purpose, as `trimaran forget` does."""
+        facts, forgotten = self.facts, forgotten_in(self.plan.environment)
+        names = [name for name in self.terms.omits(running, facts.waived) if name in forgotten]
+        self.run.waive(running, names)
+        return facts._replace(waived=facts.waived | {(running.digest, name) for name in names})

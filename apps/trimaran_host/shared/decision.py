@@ -11,7 +11,7 @@ Invariants, which tests/apps/host/shared/test_interleavings.py checks:
 - There is at most one host.
 - No program joins a background host that has no other client. Such a host is either exiting, or was started for a
   command such as `trimaran get` and lacks the program's settings. The program waits for it to exit, and starts another.
-- A program whose terms only add a protection never uses the host that lacks it.
+- A program whose terms are ADDING never uses the host that lacks their protection.
 - Superseded terms return only once the newer ones are unused. Otherwise an old and a new worker could keep replacing
   each other's host.
 """
@@ -86,6 +86,8 @@ class Facts(NamedTuple):
     has_data: bool = True
     is_taken: bool = False
     failure: str = ""
+    #: While the host's uploads fail: the environments that have had such a host (trimaran_host/backup_failures.py).
+    failed_environments: frozenset[str] = frozenset()
 
     @property
     def has_server(self) -> bool:
@@ -98,7 +100,12 @@ class Facts(NamedTuple):
 
     def standing(self, own: Terms) -> Standing:
         """Compare `own` with the terms in force."""
-        return own.standing(self.terms, self.waived) if self.terms else Standing.YIELDING
+        if self.terms is None:
+            return Standing.YIELDING
+        standing = own.standing(self.terms, self.waived)
+        if standing is Standing.PENDING and not self.is_in_use and own.gains(self.terms, self.waived):
+            return Standing.ADDING  # nobody needs the settings that they omit any more
+        return standing
 
     @property
     def store(self) -> StoreState:
@@ -125,6 +132,8 @@ class OwnState(NamedTuple):
     is_pausing: bool = False
     #: Why it cannot use the store: that is gone or has conflicting terms, or the pause follows a failed host.
     error: Exception | None = None
+    #: The hash of the variables that its host would have.
+    environment: str = ""
 
 
 def decide(facts: Facts, me: OwnState) -> Step:
@@ -161,6 +170,8 @@ def decide(facts: Facts, me: OwnState) -> Step:
 def _is_due(facts: Facts, me: OwnState) -> bool:
     """Whether its terms should replace those of the host that is serving."""
     standing = facts.standing(me.terms)
+    if standing is Standing.IN_FORCE:  # it may have the credentials that the host lacks
+        return bool(facts.failed_environments) and me.environment not in facts.failed_environments
     is_unused = not facts.is_in_use and (not me.was_in_force or me.waited_s > SUPERSEDED_S)
     return standing is Standing.ADDING or (standing is Standing.PENDING and is_unused)
 
@@ -207,9 +218,13 @@ def _command(facts: Facts, me: OwnState) -> Step:
 def _successor(facts: Facts, me: OwnState) -> Step:
     """Decide a successor's next step. It never replaces a starting host, which may still await its predecessor."""
     store = facts.store
-    if me.terms.digest not in facts.clients or facts.terms is None or facts.has_server or store is StoreState.TAKEN:
+    if me.terms.digest not in facts.clients or facts.terms is None or store is StoreState.TAKEN:
         return Step.EXIT
-    if me.is_pausing or store is StoreState.STARTING:
+    if me.is_pausing:
+        return Step.WAIT
+    if facts.has_server:
+        return Step.EXIT
+    if store is StoreState.STARTING:
         return Step.WAIT
     return Step.SUCCEED if store is StoreState.VACANT or _is_due(facts, me) else Step.EXIT
 

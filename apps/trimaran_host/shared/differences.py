@@ -2,7 +2,7 @@
 
 Most differences can wait: a program that asks for another quota gets a warning, and uses the running host meanwhile.
 Differences in storage, encryption or access control cannot. A program that asks for encryption must not write to an
-unencrypted store even for a moment, so it gets StoreConflictError.
+unencrypted store even for a moment, so it gets StoreConflictError. So does one that cannot get a protection at once.
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ from trimaran_host.shared.decision import Facts, StoreState
 from trimaran_host.shared.plan import Plan
 from trimaran_host.shared.releases import is_too_old
 from trimaran_host.shared.terms import (
+    DEFAULT,
     LOG_SETTINGS,
     PLUGIN,
     PLUGIN_CODE,
@@ -29,7 +30,7 @@ from trimaran_host.shared.terms import (
     is_same,
 )
 from trimaran_settings.backup_mark import is_unrelated_to_backup
-from trimaran_settings.protections import BACKUP, BACKUP_KEY, forget_command
+from trimaran_settings.protections import BACKUP, BACKUP_KEY, LIMITS, forget_command
 
 #: Storage, encryption and access control: a program must not run for a moment with other values than it has asked for.
 _UNSAFE: Final = re.compile(
@@ -61,10 +62,12 @@ def differences(own: Terms, running: Terms, named: Collection[str] = (), waived:
     may_omit_key = not running.is_server and BACKUP_KEY not in own.protections()
     needs_same_key = BACKUP in running.protections(waived) and BACKUP in own.protections() and not may_omit_key
     for name in sorted(names):
-        there, here = (side.get(name, "the default") for side in sides)
-        is_repeated = name.startswith(PLUGIN) and any(
-            each.startswith(("the default", "<hash")) for each in (there, here)
-        )
+        if name in LIMITS and name not in own.settings:  # it stays as it is
+            continue
+        there, here = (side.get(name, DEFAULT) for side in sides)
+        if name in LIMITS and name not in running.settings and not running.is_server:
+            there = "omitted"
+        is_repeated = name.startswith(PLUGIN) and any(each.startswith((DEFAULT, "<hash")) for each in (there, here))
         if not (is_same(here, there) or is_repeated):
             is_unsafe = bool(_UNSAFE.fullmatch(name)) or (name == "tasks.backup.key_file" and needs_same_key)
             found.append(Difference(name, there, here, is_unsafe and not _are_copies(there, here)))
@@ -97,6 +100,28 @@ def conflict(plan: Plan, running: Terms, facts: Facts, *, is_opening: bool) -> S
     if has_no_backup and (not facts.has_data or is_unrelated_to_backup(path)):
         return not_restored(plan, "began empty")
     return None
+
+
+def unprotected(plan: Plan, running: Terms, facts: Facts, *, with_observers: bool) -> StoreConflictError | None:
+    """The error if the host lacks a protection of the program, and the program may not replace it.
+
+    Whether a new observer is a protection is known only just after a successor has opened it.
+    """
+    own, standing = plan.terms, facts.standing(plan.terms)
+    gains = [name for name in own.gains(running, facts.waived) if with_observers or not name.startswith("observers=")]
+    if not gains or standing is Standing.ADDING:
+        return None
+    if running.is_server:
+        remedy = "restart the server with that"
+    elif standing is Standing.YIELDING:
+        remedy = f"that has the newer release {running.version}, so first stop all processes that have the store open"
+    else:
+        lacking = [*own.omits(running, facts.waived), *own.lacks(running, facts.waived)]
+        remedy = (
+            f"this process cannot add that, because it lacks the host's {', '.join(lacking)}. Pass the same settings in every "
+            "process, or first stop all that have the store open"
+        )
+    return StoreConflictError(f"{plan.data_dir} is open in {_holder(running)} without {', '.join(gains)}: {remedy}")
 
 
 def not_restored(plan: Plan, finding: str) -> StoreConflictError:

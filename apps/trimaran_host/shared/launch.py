@@ -16,6 +16,7 @@ import pickle
 import socket
 import subprocess
 import sys
+import threading
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -94,6 +95,20 @@ def launched(plan: Plan, run: RunDirectory, lock: LockFile, **role: Any) -> Iter
     finally:
         starter.kill()  # it has exited long ago, unless this was cancelled immediately
         starter.wait()
+        _reap_later(starter.pid)
+
+
+def _reap_later(group: int) -> None:
+    """Collect the host when it exits, if this process has inherited it, as a container's first process does."""
+
+    def reap() -> None:
+        with suppress(ChildProcessError):  # the program collects its children itself
+            while True:
+                os.waitpid(-group, 0)
+
+    with suppress(ChildProcessError):  # the usual case: another process has inherited it
+        os.waitpid(-group, os.WNOHANG)
+        threading.Thread(target=reap, name="trimaran-reaper", daemon=True).start()
 
 
 async def leave(client: Participant, role: Role, timeout_s: float | None = None) -> None:

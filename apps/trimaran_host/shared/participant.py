@@ -34,8 +34,9 @@ class Participant:
     Methods raise OSError, or a StartupError. `host_lock` is the descriptor with which a background host was launched.
     """
 
-    def __init__(self, run: RunDirectory, terms: Terms, host_lock: int | None = None) -> None:
+    def __init__(self, run: RunDirectory, terms: Terms, host_lock: int | None = None, environment: str = "") -> None:
         self.run, self.terms, self._host_lock = run, terms, host_lock
+        self._environment = environment
         self.file = ClientFile()
         #: After LAUNCH or SUCCEED, the caller takes this: the lock for the new host, or the file of the replaced one.
         self.lock: LockFile | None = None
@@ -86,7 +87,7 @@ class Participant:
         self.release()
 
     def with_own_state(self, me: OwnState) -> OwnState:
-        """Return `me`, to which a subclass adds its pauses and errors, from `self.facts`."""
+        """Return `me`, to which a subclass adds its pauses and errors, from `self.facts`. It may also update those."""
         return me
 
     def _decide(self, role: Role, is_pausing: bool, *, is_exclusive: bool = False) -> Step:
@@ -97,12 +98,11 @@ class Participant:
             has_entry = is_next or run.names(run.host_lock, self._host_lock)
             role = Role.HOST if role is Role.SUCCESSOR and not is_next else role
         facts = self.facts = run.observe_locks() if role in HOSTS else run.observe(is_exclusive=is_exclusive)
-        self.me = self.with_own_state(
-            OwnState(role, self.terms, has_entry, self.was_in_force, self._waited_s(), is_pausing)
-        )
+        me = OwnState(role, self.terms, has_entry, self.was_in_force, self._waited_s(), is_pausing)
+        self.me = self.with_own_state(me._replace(environment=self._environment))
         if has_entry and facts.terms and not (self.me.error or facts.store is StoreState.SERVER_DOWN):
             self.last_seen, self.was_in_force = facts.terms, self.was_in_force or facts.terms == self.terms
-        return decide(facts, self.me)
+        return decide(self.facts, self.me)
 
     def _waited_s(self) -> float:
         facts, now = self.facts, SYSTEM.monotonic()

@@ -24,8 +24,9 @@ from trimaran.platforms import require_posix
 from trimaran_host.shared.other_folders import refuse_other_folder
 from trimaran_host.shared.profile import FILE, SCHEME, is_profile
 from trimaran_host.shared.run_directory import RunDirectory
-from trimaran_host.shared.terms import LOG_SETTINGS, PLUGIN_CODE, Terms
+from trimaran_host.shared.terms import DEFAULT, LOG_SETTINGS, PLUGIN_CODE, Terms
 from trimaran_settings.file_names import has_config_name
+from trimaran_settings.protections import LIMITS
 from trimaran_support.locations import path_mistake
 
 
@@ -74,17 +75,19 @@ def make_plan(location: str | os.PathLike[str] | None, keywords: Mapping[str, An
     # Only now, because they load the interfaces of all plugins.
     from trimaran_host.shared.settings import comparable, pickled, plugin_versions
     from trimaran_settings.keywords import resolve, without_file
-    from trimaran_settings.paths import with_absolute_paths
+    from trimaran_settings.paths import require_fixed_places, with_absolute_paths
 
     resolved, given = resolve(keywords), without_file(keywords)
     if "data_dir" not in keywords:
         _check_relative(Path(os.path.expanduser(keywords["config_file"])), resolved.config.data_dir)
+    require_fixed_places(resolved.config)
     if resolved.config.order == "raft":  # the start checks any order, but only after this process has left files
         refuse_other_folder(resolved.config.data_dir)
     settings, code = pickled((with_absolute_paths(given, resolved.config), resolved.ignored, resolved.doubtful))
     later: dict[str, str] = {name: repr(resolved.values[name]) for name in LOG_SETTINGS if name in given}
     later |= ({PLUGIN_CODE: code} if code else {}) | plugin_versions(given, resolved.config)
-    terms = Terms(trimaran.__version__, comparable(given, resolved.config) | later)
+    limits = {name: DEFAULT for name in LIMITS if name in given}
+    terms = Terms(trimaran.__version__, limits | comparable(given, resolved.config) | later)
     backup = resolved.config.plugin_options.get("tasks.backup", {})
     return Plan(Path(os.path.realpath(resolved.config.data_dir)), terms, tuple(given), settings, backup)
 
@@ -105,6 +108,10 @@ def _with_location(location: str | os.PathLike[str] | None, keywords: Mapping[st
         and seems(is_profile, file.parent)
     ):
         raise trimaran.ConfigError(f"{file} belongs to a client profile: pass {SCHEME}{file.parent}")
+    if name == "config_file" and name in keywords:
+        from trimaran_settings.keywords import with_product_file  # only now, as in `make_plan`
+
+        return with_product_file({**keywords, name: location}, keywords[name])
     if name in keywords:
         raise TypeError(f"pass either the location or {name}, not both")
     return {**keywords, name: location}

@@ -19,6 +19,7 @@ when the process dies.
     guest-*     one for each command (guest.py); these two are called `joining` until they are locked
     host.log    the output of a background host
     cache       see default_cache.py
+    unarchived  see backup_failures.py
     notices     see notices.py
     ports       the ports that the background host listens on
 
@@ -75,6 +76,7 @@ class RunDirectory:
         self.join_lock = self.path / "join.lock"
         self.terms = self.path / "terms"
         self.log = self.path / "host.log"
+        self.backup_failures = self.path / "unarchived"
 
     def create(self) -> None:
         """Create the run directory if it is missing. Raises StorageError if this process must not use it."""
@@ -92,9 +94,18 @@ class RunDirectory:
         if not stat.S_ISDIR(status.st_mode):
             raise StorageError(f"{self.path} is not a directory: remove it")
         if os.geteuid() not in (0, status.st_uid):
-            raise PermissionError(errno.EACCES, f"{self.path.name} belongs to user {status.st_uid}")
-        if status.st_mode & 0o077:
+            self._use_foreign(status.st_uid)
+        elif status.st_mode & 0o077:
             self.path.chmod(0o700)
+
+    def _use_foreign(self, owner: int) -> None:
+        from trimaran_host.shared.foreign_folder import has_one_owner, take_over  # only now, because it is rare
+
+        try:
+            if not has_one_owner(self.path):
+                take_over(self.path)
+        except PermissionError as error:
+            raise PermissionError(errno.EACCES, f"{self.path.name} belongs to user {owner}") from error
 
     def other_owner(self) -> tuple[int, int] | None:
         """If root opens another user's store: that user and group, who must keep access to all its files."""
@@ -170,7 +181,11 @@ class RunDirectory:
             has_data=is_used(self.data_dir),
             is_taken=is_exclusive and not facts.has_host and is_locked(self.data_dir / LOCK),
             failure=self.read_failure(),
+            failed_environments=frozenset(_lines(self.backup_failures) if self.has_failing_backup() else ()),
         )
+
+    def has_failing_backup(self) -> bool:
+        return is_locked(self.backup_failures)
 
     def _accepts(self) -> bool:
         try:

@@ -68,7 +68,7 @@ def open_store(
         settings: the flags of `trimaran serve`, with underscores, such as `backup_url`, `audit_log` or
             `quota_backend_bytes`. Pass the same in every process. If others use different ones, these
             take effect once they have left, with two exceptions: adding a protection such as a backup
-            takes effect immediately, and omitting one does not remove it.
+            takes effect immediately or fails, and omitting one, or a quota, does not remove it.
 
     Raises TimeoutError after `open_timeout_s`, or a StartupError: ConfigError for an invalid setting,
     and StoreConflictError if the store is open with settings that cannot be combined with these.

@@ -3,8 +3,8 @@
 Pure. A process's release and settings are called its *terms*, and those of the running host are *in force*. A
 *protection* is a backup, an admission check, a required observer or an audit log.
 
-For example, a host runs with a backup. A new worker that only adds an audit log gets a new host immediately. One that
-only changes the quota waits until the old workers have left. One that omits the backup uses the running host, and never
+For example, a host runs with a backup. A new worker that adds an audit log gets a new host immediately. One that only
+changes the quota waits until the old workers have left. One that omits the backup uses the running host, and never
 replaces it, so a script with incomplete settings cannot turn the backup off.
 """
 
@@ -18,10 +18,12 @@ from typing import Final, NamedTuple
 
 from trimaran.failures import StartupError
 from trimaran_host.shared.releases import series
-from trimaran_settings.protections import AUDIT_LOG, BACKUP, BACKUP_KEY, omitted, table_of
+from trimaran_settings.protections import AUDIT_LOG, BACKUP, BACKUP_KEY, LIMITS, omitted, selection_of, table_of
 
 LOG_SETTINGS: Final = ("log_level", "log_outputs", "log_format")
 PLUGIN_CODE: Final = "the code of the plugins"
+#: The entry for a limit that is given with its default. An omitted limit has none, and keeps the store's value.
+DEFAULT: Final = "the default"
 #: Begins the names of the entries that identify the version of one plugin.
 PLUGIN: Final = "plugin "
 #: The entries that change when a check or an observer is added, although each also has an entry of its own.
@@ -38,6 +40,11 @@ def hash_of(text: str) -> str:
     return f"<hash {hashlib.sha256(text.encode(errors='surrogateescape')).hexdigest()[:12]}>"
 
 
+def environment_hash(environment: Mapping[str, str]) -> str:
+    """Identifies a process's variables, which decide what credentials its host has."""
+    return hash_of(repr(sorted(environment.items())))
+
+
 def is_same(one: str | None, other: str | None) -> bool:
     """Whether two entries match, hashed or not. A secret path is hashed until its file exists."""
     return one in (other, hash_of(repr(other))) or other == hash_of(repr(one))
@@ -51,8 +58,7 @@ class Standing(Enum):
     """How a process's terms relate to those in force, which determines when they take effect."""
 
     IN_FORCE = auto()
-    #: They add a protection, and change none. They take effect immediately. They also keep the host's release, and
-    #: every setting that it was given.
+    #: They gain a protection, and omit nothing that the host's clients need. They take effect immediately.
     ADDING = auto()
     #: They take effect when no client has the terms in force.
     PENDING = auto()
@@ -93,11 +99,29 @@ class Terms(NamedTuple):
             return Standing.YIELDING
         if self.omits(running, waived):
             return Standing.OMITTING
-        adds, given = self.adds(running, waived), [name for name in running.settings if name not in _SUMMARIES]
-        keeps_all = self.version == running.version and self._agrees(running, given)
-        entries = [each for name in running.protections(waived) for side in (self, running) for each in side._of(name)]
-        keeps_protections = self._agrees(running, entries)
-        return Standing.ADDING if adds and keeps_protections and keeps_all else Standing.PENDING
+        if self.gains(running, waived) and not self.lacks(running, waived):
+            return Standing.ADDING
+        return Standing.PENDING
+
+    def gains(self, running: Terms, waived: Waived) -> list[str]:
+        """The added protections that replace none of the running host's. A process must not write without them."""
+        own = [name for name in self.protections(waived) if not running._serves_with(name)]
+        return omitted(own, running.protections(), [each for each in running.protections(waived) if each not in own])
+
+    def lacks(self, running: Terms, waived: Waived) -> list[str]:
+        """The host's settings that these terms omit, such as its tasks or listeners. Its clients may rely on those."""
+        spare = [*_SUMMARIES, *LIMITS, "auto_compaction_mode", *LOG_SETTINGS]
+        for name in running.protections():
+            is_optional = name.startswith("observers=") and name not in running.protections(waived)
+            if name not in self.protections() and not is_optional:  # it is replaced, forgotten, or listed by `omits`
+                spare += running._of(name)
+        return [name for name in running.settings if name not in self.settings and name not in spare]
+
+    def _serves_with(self, protection: str) -> bool:
+        """Whether this is a server with that check or observer. It has no entry for each, only their names in one."""
+        setting, plugin = selection_of(protection)
+        is_plugin = "=" in protection
+        return self.is_server and is_plugin and repr(plugin) in self.settings.get(setting, "").split(",")
 
     def adds(self, running: Terms, waived: Waived) -> list[str]:
         """List the protections that these terms add to the running host's.

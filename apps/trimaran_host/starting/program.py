@@ -29,7 +29,7 @@ from trimaran_host.starting.discovery import Discovery
 from trimaran_host.starting.logs import node_logger
 from trimaran_host.starting.sequence import start_node
 from trimaran_settings.keywords import Resolved
-from trimaran_settings.paths import absolute_options
+from trimaran_settings.paths import absolute_options, require_fixed_places
 from trimaran_settings.selection import check_options
 
 #: For the rest of a stop, after the backup's first snapshot.
@@ -43,9 +43,10 @@ async def run_node(
     require_posix("an embedded node")
     if not trio.lowlevel.in_trio_run():
         raise RuntimeError("open_node requires trio: under asyncio, use open_node_asyncio")
-    config, values, ignored, doubtful = resolved()
+    config, values, ignored, doubtful, given = resolved()
     discovery, plugins = Discovery.of(values), plugins or Plugins()
     report = check_options(config, plugins)
+    require_fixed_places(config)
     logger = log if log is not None else node_logger(values)
     report._replace(unused=[*ignored, *report.unused], doubtful=doubtful).log_to(logger)
     config = replace(config, data_dir=config.data_dir.absolute())  # the program may change its working directory
@@ -60,7 +61,7 @@ async def run_node(
         # The frontend would import it in the background. A fork at that moment leaves the child with half a module.
         import_module("prometheus_client")
     launcher = launcher or Launcher(on_long_stop=lambda: in_progress().delay_exit(LONG_STOP_S + _STOP_S))
-    async with start_node(config, discovery, plugins, logger, launcher) as node:
+    async with start_node(config, given, discovery, plugins, logger, launcher) as node:
         yield node
 
 

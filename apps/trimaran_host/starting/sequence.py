@@ -5,7 +5,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Collection
 from contextlib import AsyncExitStack, asynccontextmanager, nullcontext
 from typing import TYPE_CHECKING, cast
 
@@ -29,12 +29,20 @@ from trimaran_backup.guard import after_swap, without_restore
 from trimaran_backup.launcher import Launcher
 from trimaran_host.shared.other_folders import refuse_other_folder
 from trimaran_host.shared.run_directory import RunDirectory
+from trimaran_host.starting.copies import note_places, require_own_places
 from trimaran_host.starting.discovery import Discovery
-from trimaran_host.starting.refusals import require_recorded
+from trimaran_host.starting.refusals import forget_by_variable, require_recorded
 from trimaran_server import node as server
 from trimaran_settings.backup_mark import BEGAN_EMPTY, HAD_BACKUP, is_unrelated_to_backup
 from trimaran_settings.protections import named
-from trimaran_settings.record import read_required, selected_protections, void_record, write_record
+from trimaran_settings.record import (
+    read_required,
+    selected_protections,
+    update_limits,
+    void_record,
+    with_recorded_limits,
+    write_record,
+)
 from trimaran_support.draining import drain_all
 
 if TYPE_CHECKING:
@@ -43,15 +51,27 @@ if TYPE_CHECKING:
 
 @asynccontextmanager
 async def start_node(
-    config: NodeConfig, discovery: Discovery, plugins: Plugins, log: Logger, launcher: Launcher | None = None
+    config: NodeConfig,
+    given: Collection[str],
+    discovery: Discovery,
+    plugins: Plugins,
+    log: Logger,
+    launcher: Launcher | None = None,
 ) -> AsyncIterator[Node]:
-    """Find the members, restore or check the backup, open the node, and record its settings. Raises a StartupError."""
+    """Find the members, restore or check the backup, open the node, and record its settings. Raises a StartupError.
+
+    `given` are the keywords that were not omitted.
+    """
     log.info("plugins", selected=plugin_inventory(config, plugins))
     if is_on_disk := _keeps_data(config, plugins):
         refuse_other_folder(config.data_dir)
     # A store in memory has nothing to do with what is in its data directory.
-    if is_lasting := is_on_disk or not _has_own_log(config, plugins):
-        await require_recorded(config, plugins, log)
+    is_lasting = is_on_disk or not _has_own_log(config, plugins)
+    if is_lasting and not config.is_for_commands:  # closed_store.py has done this for a command
+        with RunDirectory(config.data_dir).explained():
+            await require_protected(config, plugins, log)
+            forget_by_variable(config, given)
+        config = with_recorded_limits(config, given)
     config = await discovery.settled(config, log)
     after_swap(config, log)
     with RunDirectory(config.data_dir).explained():
@@ -62,6 +82,10 @@ async def start_node(
         if not config.is_for_commands:
             if config.is_embedded and is_lasting:  # commands start no server, so that records nothing
                 _record(config, optional_observers(node), log)
+            elif is_lasting:
+                _record_limits(config, log)
+            if is_on_disk:
+                note_places(config, log)
             if backup is None or backup.is_compared:
                 _mark(config, log, is_new=is_new)
         try:
@@ -72,6 +96,13 @@ async def start_node(
             if backup and is_running():
                 with trio.CancelScope(shield=True):
                     await drain_all(node.frontends)
+
+
+async def require_protected(config: NodeConfig, plugins: Plugins, log: Logger) -> None:
+    """Refuse settings that omit a protection of the store, or take one of another directory. Raises a StartupError, OSError."""
+    await require_recorded(config, plugins, log)
+    if _keeps_data(config, plugins):
+        await require_own_places(config)
 
 
 @asynccontextmanager
@@ -156,6 +187,13 @@ def _record(config: NodeConfig, optional: list[str], log: Logger) -> None:
     except OSError as error:
         void_record(config.data_dir)
         log.warning("settings_not_recorded", reason=str(error), next_step="run commands while the store is open")
+
+
+def _record_limits(config: NodeConfig, log: Logger) -> None:
+    try:
+        update_limits(config)
+    except OSError as error:
+        log.warning("settings_not_recorded", reason=str(error))
 
 
 def _mark(config: NodeConfig, log: Logger, *, is_new: bool) -> None:

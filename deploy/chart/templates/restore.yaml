@@ -4,6 +4,10 @@
 {{- if or .Release.IsUpgrade (ne .Values.backend "raft") }}
 {{- fail "restore.url applies only to installing the raft backend; to start the restored members, upgrade with --set restore.url=" }}
 {{- end }}
+{{- $archive := (.Values.backup.continuous).url | default "" | trimSuffix "/" }}
+{{- if and $archive (hasPrefix (printf "%s/" $archive) (printf "%s/" .Values.restore.url)) (not (has "--adopt" .Values.restore.extraArgs)) }}
+{{- fail "the restored cluster would write to the old one's backup: if it replaces that cluster, add --adopt to restore.extraArgs; for a drill, give it another backup.continuous.url" }}
+{{- end }}
 {{- range (lookup "v1" "PersistentVolumeClaim" .Release.Namespace "").items }}
 {{- if regexMatch (printf "^data-%s-[0-9]+$" $name) .metadata.name }}
 {{- fail (printf "cannot restore: the claim %s belongs to the old cluster; delete it, or choose another release name" .metadata.name) }}

@@ -91,10 +91,19 @@ def replace_file(
     with closing(PartFile(fresh, path)) as part:
         if like is not None:
             model = like.stat()
-            os.fchown(part.file.fileno(), model.st_uid, model.st_gid)
-            os.fchmod(part.file.fileno(), stat.S_IMODE(model.st_mode))
+            _copy_access(model, part.file.fileno())
         part.file.write(data)
         part.keep(is_new=is_new)
+
+
+def _copy_access(model: os.stat_result, descriptor: int) -> None:
+    """Only root can give a file away. Another user who may replace it, as after a pod's ID has changed, keeps the group."""
+    own = os.fstat(descriptor)
+    owner = model.st_uid if os.geteuid() == 0 else own.st_uid
+    if (owner, model.st_gid) != (own.st_uid, own.st_gid):
+        os.fchown(descriptor, owner, model.st_gid)
+    if own.st_mode != model.st_mode:  # a mount with fixed modes may refuse any change
+        os.fchmod(descriptor, stat.S_IMODE(model.st_mode))
 
 
 def rename_new(fresh: Path, path: Path) -> None:

@@ -11,7 +11,7 @@ inspection.py reads the files, and replay.py and recovery.py carry out a restore
 ownership.py decides which store is current, from the archive's claims.py and a directory's tenure.py. starting.py
 restores that store's folder (latest.py) into an empty directory (staging.py) or an outdated one (returning.py,
 guard.py), and standby.py waits for its owner. origins.py records each restore, and superseded.py deletes the earlier
-folders in time.
+folders in time. places.py tells a starting node what is at its URL.
 
 Walk-through: an automatic restore.
 

@@ -36,7 +36,7 @@ _NOWHERE: Final = Point(2**63, 0, 0, 0)
 _OLD_COPY: Final = (
     "this store is not backed up, because it is an older copy of the one whose backup is in {}. To keep this copy, give "
     "it another backup_url. To load the backup's data instead, stop it, move its directory away, and run `trimaran "
-    "snapshot restore`"
+    "snapshot restore` and `trimaran backup adopt`"
 )
 
 
@@ -65,12 +65,14 @@ class Changes:
                 position = await self.resume()
                 while True:
                     self._failures.succeeded()
+                    run.launcher.on_upload(False)
                     due, before = self._read_at + _WAIT_SHARE * run.options.interval_s, position.tip.revision
                     position = await self._step(position, due - trio.current_time())
                     if position.tip.revision != before:
                         self._budget.spend(trio.current_time())
             except (ArchiveError, StorageError) as error:
                 self._failures.failed(error)
+                run.launcher.on_upload(True)
                 await trio.sleep(min(run.options.interval_s, _RETRY_MAX_S))
 
     async def resume(self) -> Position:

@@ -106,7 +106,7 @@ def require_no_backup_aside(destination: Destination, root: Root) -> None:
         if root.is_aside(name.id) and Catalog.read(folder).has_snapshot:
             raise ArchiveError(
                 f"no folder of {destination} is current, but {folder} has a backup: restore that folder with "
-                "`trimaran snapshot restore`, or move it away to start empty"
+                "`trimaran snapshot restore` and `trimaran backup adopt`, or move it away to start empty"
             )
 
 

@@ -22,6 +22,7 @@ class Launcher:
         swaps: its clients outlast that restart, so the newer data is restored beforehand.
         is_handing_over: whether another node will continue in the same directory after this one's stop. It may block.
         on_long_stop: tells the program that this stop may take LONG_STOP_S longer than its usual limits. It may block.
+        on_upload: called after each attempt to upload changes, with whether it has failed.
         has_network: whether other machines or programs may be using the node, as recorded at its start.
         upload_now: set by the running task. Call it on the node's thread.
     """
@@ -30,5 +31,6 @@ class Launcher:
     swaps: bool = False
     is_handing_over: Callable[[], bool] = lambda: False
     on_long_stop: Callable[[], None] = lambda: None
+    on_upload: Callable[[bool], None] = lambda _: None
     has_network: bool = True
     upload_now: Callable[[], None] = lambda: None

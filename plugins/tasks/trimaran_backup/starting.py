@@ -43,12 +43,14 @@ from trimaran_backup.latest import LatestFolder, latest_folder, require_no_backu
 from trimaran_backup.launcher import Launcher
 from trimaran_backup.options import BackupOptions
 from trimaran_backup.ownership import DISPLACED, Ownership
+from trimaran_backup.places import place_of
 from trimaran_backup.recovery import RestoredPoint, restore_archive
 from trimaran_backup.staging import staged
 from trimaran_backup.standby import Standby, standby_reason
 from trimaran_backup.tenure import RestoredFrom, Tenure, TenureState, read_tenure, write_tenure
 from trimaran_backup.urls import open_destination
 from trimaran_cipher.keyring import Keyring
+from trimaran_support.belongings import Origin, adopt, adopt_command, read_belongings
 from trimaran_support.s3_url import SCHEME
 from trimaran_support.swapping import beside
 from trimaran_tools import RestoreError
@@ -87,6 +89,7 @@ class BackupStart:
         key_file = self._options.key_file or store.get("key_file") or store.get("key-file")
         self._key_file = Path(key_file) if key_file else None
         self._gate = WriteGate() if self._options.restore and not facts.is_clustered else None
+        self._is_new = not is_used(config.data_dir)
         #: The revision at which the store's own folder ends, if `serving` has to compare the store with that.
         self._archived_revision: int | None = None
         #: False if the store has never had a backup, and the archive has not shown yet that it has no other store's.
@@ -96,10 +99,31 @@ class BackupStart:
         """Raises the errors of `prepare` that a running store can foresee, and changes nothing."""
         if self._options.restore:
             _require_alone(self._config, self._plugins)
+        if self._is_new_url:
+            await self._require_directory()
         if self._facts.is_unrelated and not self._facts.is_clustered and self._facts.keeps_data:
             self.is_compared = False
             with trio.move_on_after(inf if self._options.restore else _LISTING_S):
                 await trio.to_thread.run_sync(self._require_no_archive, abandon_on_cancel=True)
+
+    def _open_destination(self) -> Destination:
+        """Only a folder beside the store is created: any other may be on a disk that is not mounted. Raises ArchiveError."""
+        url, data_dir = self._options.url, self._config.data_dir
+        folder = Path(str(open_destination(url))).parent
+        # Either path may be a link to another disk.
+        is_beside = folder in (data_dir.resolve().parent, data_dir.absolute().parent.resolve())
+        return open_destination(url, must_exist=self._options.restore or self._is_in_cluster or not is_beside)
+
+    @property
+    def _is_new_url(self) -> bool:
+        """Whether a lone store has never used its URL. Only one that has may start without the archive."""
+        if not self._is_lone_store:
+            return False
+        place, _ = place_of(self._config.plugin_options["tasks.backup"])
+        if used := read_belongings(self._config.data_dir).inodes:
+            return bool(place) and place not in used
+        tenure = read_tenure(self._config.data_dir)  # before 0.9, it has no URL
+        return bool(place) and not (tenure and tenure.claim and tenure.url in ("", place))
 
     @property
     def _is_lone_store(self) -> bool:
@@ -130,19 +154,18 @@ class BackupStart:
     def _restore_command(self) -> str:
         words = ["trimaran", "snapshot", "restore", self._options.url, "--data-dir", str(self._config.data_dir)]
         # Without its name, peer URLs and plugins, the command would restore another member than this one.
-        return f"`{shlex.join(words)}` and the member's own flags, such as --name"
+        adopting = adopt_command(self._config.data_dir)
+        return f"`{shlex.join(words)}` and the member's own flags, such as --name, and then run `{adopting}`"
 
     async def prepare(self) -> NodeConfig:
         """Restore the backup if necessary, and return the node's configuration.
 
         Raises a StartupError. If this is cancelled, a restore continues on its thread, and keeps the directory locked.
         """
-        config, url = self._config, self._options.url
+        config = self._config
         await self.check()
-        self._is_new = not is_used(config.data_dir)
         try:
-            # For other stores, a missing mount cannot be told from a new URL.
-            self._destination = open_destination(url, must_exist=self._options.restore or self._is_in_cluster)
+            self._destination = self._open_destination()
         except ArchiveError as error:
             if self._options.restore:
                 raise StorageError(f"cannot restore the backup into {config.data_dir}: {error}") from error
@@ -156,6 +179,8 @@ class BackupStart:
             with suppress(OSError):  # it does not exist yet, or opening it reports the error
                 check_finished(config.data_dir)
             await trio.to_thread.run_sync(self._refuse_creation, abandon_on_cancel=True)
+        if self._facts.keeps_data and read_belongings(config.data_dir).origin is Origin.ADOPTED:
+            await self._follow_original()
         if self._gate is None and (self._facts.keeps_data or not self._facts.has_own_log):
             config = replace(config, before_creation=self._refuse_creation)
         if self._gate is None and self._is_lone_store:
@@ -267,6 +292,17 @@ class BackupStart:
                 "backup, move the directory away. To keep this store, give it another backup_url, or move the backup away"
             ) from error
 
+    async def _follow_original(self) -> None:
+        """Let an adopted store from a snapshot file or a salvage become current, like a restore of an earlier point."""
+        tenure = read_tenure(self._config.data_dir)
+        if tenure and tenure.url in ("", str(self._destination)):  # it knows its place in this archive
+            return
+        with trio.move_on_after(_LISTING_S), suppress(ArchiveError):  # it then logs `backup_not_current`
+            root = Root(await trio.to_thread.run_sync(listing, self._destination, abandon_on_cancel=True))
+            if folders := root.candidates():
+                source = RestoredFrom(folders[-1].id, 0, 0, is_rewind=True)
+                write_tenure(self._config.data_dir, _new_tenure()._replace(source=source))
+
     async def _refuse_old_copy(self) -> None:
         """Otherwise it would take over the backup, whose newer writes the next automatic restore would then lack."""
         if (tenure := read_tenure(self._config.data_dir)) is None:
@@ -377,10 +413,10 @@ class BackupStart:
         self._log.info("backup_restored", url=self._options.url, revision=found.restored.revision)
 
     async def _require_directory(self) -> None:
-        """Otherwise a cluster on a disk that is not mounted would have no backup."""
+        """Otherwise a store would have no backup while its disk is not mounted."""
         if not self._options.url.startswith(SCHEME):
             try:
-                await trio.to_thread.run_sync(listing, self._destination, abandon_on_cancel=True)
+                await trio.to_thread.run_sync(listing, self._open_destination(), abandon_on_cancel=True)
             except ArchiveError as error:
                 raise ConfigError(str(error)) from error
 
@@ -395,7 +431,8 @@ class BackupStart:
             return
         if self._is_in_cluster:
             remedy = (
-                "restore it with `trimaran cluster restore`, or with `trimaran snapshot restore` into a new directory"
+                "restore it with `trimaran cluster restore`, or with `trimaran snapshot restore` into a new directory "
+                "and then `trimaran backup adopt`"
             )
         elif _is_alone(self._config, self._plugins):
             remedy = f"pass backup_restore, or restore it with {self._restore_command}"
@@ -437,6 +474,8 @@ def restore_if_needed(
     _require_alone(config, plugins)
     try:
         if is_used(config.data_dir):
+            if read_belongings(config.data_dir).is_originals(str(open_destination(url))):
+                adopt(config.data_dir)
             return None
         check_no_failed_restore(config.data_dir)
         destination: Destination = open_destination(url, must_exist=True)
@@ -465,7 +504,7 @@ def _refuse_clear_text(latest: LatestFolder, config: NodeConfig, plugins: Plugin
         raise RestoreError(
             f"{latest.folder} is the backup of an encrypted store, but its data would be stored in clear text: select "
             "the store's wrapper (--wrappers encrypted --plugin-option wrapper.encrypted.key_file=FILE). To decrypt it, "
-            "restore it into an empty directory with `trimaran snapshot restore --plaintext`"
+            "restore it into an empty directory with `trimaran snapshot restore --plaintext`, and run `trimaran backup adopt`"
         )
 
 
@@ -491,4 +530,5 @@ def _restore_folder(
     note = latest.restore_note(found.restored.cluster_id, revision)
     source = RestoredFrom(latest.folder_id, latest.tip.index, revision, note=note)
     write_tenure(config.data_dir, tenure._replace(source=source))
+    adopt(config.data_dir)
     return found

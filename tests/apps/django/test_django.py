@@ -206,6 +206,28 @@ def test_commands_and_tests_leave_the_configured_store_alone(project, command, e
     assert not list(project.glob("real-*"))
 
 
+@pytest.mark.parametrize("files", ["'location': 'real-data', 'config_file': 'shop.toml'", "'location': 'shop.toml'"])
+def test_tests_get_the_checks_of_a_file_and_need_none_of_its_secrets(project, files):
+    (project / "shop.toml").write_text(
+        'order = "postgresql"\nadmission = "limits"\naudit-log = "real-audit"\nauthorization = "./absent.py"\n'
+        '[plugins.order.postgresql]\ndsn.from_env = "UNSET"\n[plugins.admission.limits.prefixes.""]\nmax_value_bytes = 4'
+    )
+    (project / "settings.py").write_text(f"{SETTINGS}\nTRIMARAN = {{{files}}}")
+    program = """
+        import django, trimaran, unittest
+        django.setup()
+        from trimaran_django import store
+        from trimaran_django.testing import Runner
+        Runner().setup_test_environment()
+        store.put("k", b"fits")
+        with unittest.TestCase().assertRaises(trimaran.errors.RequestTooLarge):
+            store.put("k", b"too long")
+        print("checked")
+    """
+    assert run(program, project) == ["checked"]
+    assert not list(project.glob("real-*"))
+
+
 def test_tests_cannot_use_a_real_store_that_was_opened_before_them(project):
     program = """
         import django, io, trimaran_django, unittest

@@ -170,6 +170,7 @@ def test_a_restore_keeps_its_claim_and_never_touches_an_existing_cluster(api):
         ({"recovery": {"survivor": "trimaran-1"}}, "recovery.id is required"),
         ({"recovery": {"survivor": "trimaran-1", "id": "a b"}}, "recovery.id"),
         (RECOVERY | POSTGRESQL, "only to the raft backend"),
+        ({"backup": {"continuous": {"url": "s3://b/p/"}}, "restore": {"url": "s3://b/p"}}, "add --adopt"),
         (RECOVERY | RESTORE, "not together with restore.url"),
         ({"config": 'listen-client-urls = "https://0.0.0.0:2379"'}, "must not set listen-client-urls"),
         ({"config": "snapshot-count = 9\n  client_cert_auth = true"}, "must not set client-cert-auth"),

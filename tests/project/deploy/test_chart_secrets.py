@@ -96,7 +96,7 @@ def test_continuous_backup_with_auth_and_encryption_is_restored_to_a_revision(tm
             for each in storage.list_objects_v2(Bucket=BUCKET, Prefix="archive/")["Contents"]:
                 assert b"confidential" not in storage.get_object(Bucket=BUCKET, Key=each["Key"])["Body"].read()
 
-        release.apply(values | {"restore": {"url": url, "extraArgs": [f"--to-rev={wanted}"]}})
+        release.apply(values | {"restore": {"url": url, "extraArgs": ["--adopt", f"--to-rev={wanted}"]}})
         release.run_job()
         release.apply(values)
         assert "a confidential value" in client("trimaran-2", "get", "key", "--user", "root:secret")

@@ -18,7 +18,8 @@ from trimaran.state.membership import MemberInfo
 
 RESTORE_ADVICE: Final = (
     "keep a copy of the data directory, and restore a backup with `trimaran snapshot restore`, from a file or the URL of "
-    "a continuous backup. Without one, run `trimaran salvage` (docs/disaster-recovery.md#salvage-a-lone-member)"
+    "a continuous backup, and then `trimaran backup adopt`. Without one, run `trimaran salvage` "
+    "(docs/disaster-recovery.md#salvage-a-lone-member)"
 )
 REPAIR_ADVICE: Final = "the member repairs itself; check its disk"
 NO_REPAIR_ADVICE: Final = "pass --auto-repair to let it fetch the state from another member"

@@ -25,7 +25,7 @@ REPLACE: Final = by_origin(
     "replace-member DIR OLD NEW",
     "`trimaran member remove MEMBER`, then `trimaran member add NAME --learner --peer-urls URL`",
 )
-RESTORE: Final = by_origin("restore DIR", "`trimaran snapshot restore FILE`")
+RESTORE: Final = by_origin("restore DIR", "`trimaran snapshot restore FILE`, then `trimaran backup adopt DATA_DIR`")
 RENEW: Final = by_origin(
     "renew DIR", "replace the file with a new one from your CA; members load theirs without a restart"
 )

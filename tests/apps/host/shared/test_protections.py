@@ -19,13 +19,16 @@ from tests.apps.host.shared.hosts import guest, has_limit, holding, hosts, relea
 from tests.compatibility.released.released_build import PREVIOUS_VERSION, previous_release
 from tests.lib.client.embedded.programs import DEADLINE_S
 from tests.plugins.tasks.backup.live import cli
+from tests.servers import running
+from tests.servers import trimaran as server
 from trimaran import errors, open_node_blocking, open_store_blocking
-from trimaran.hooks.policy import Observer
+from trimaran.hooks.policy import Decision, Observer
 from trimaran_host.shared import decision
 from trimaran_host.shared.differences import conflict
 from trimaran_host.shared.plan import make_plan
 from trimaran_host.shared.terms import Standing
 from trimaran_settings import record
+from trimaran_settings.limits import Limits
 
 LIMITS = {"admission": "limits", "plugin_options": {"admission.limits": {"prefixes": {"": {"max_value_bytes": 4}}}}}
 OPENING = "store = trimaran.open_store_blocking('data', open_timeout_s=120)"
@@ -38,6 +41,16 @@ def record(events):
 def trimaran_observer():
     return ObserverPlugin({name!r}, "", lambda context: Observer(record, required={required}, before_response={required}))
 """
+CHECK = """
+from trimaran.hooks import hookimpl
+from trimaran.hooks.policy import AdmissionPlugin
+@hookimpl
+def trimaran_admission(): return AdmissionPlugin("accepting", "", lambda context: lambda request: None)
+"""
+
+
+def allow(*_):
+    return Decision(allowed=True)
 
 
 def first(_):
@@ -90,13 +103,18 @@ def follow_advice(text):
         ({"admission": [first]}, {"admission": [second, first]}, Standing.ADDING),
         ({"admission": [partial(first)]}, {"admission": [partial(second), partial(first)]}, Standing.ADDING),
         (LIMITS, LIMITS | {"backup_url": "b"}, Standing.ADDING),
-        ({"max_txn_ops": 4}, {"audit_log": "a", "max_txn_ops": 8}, Standing.PENDING),
+        ({"max_txn_ops": 4}, {"audit_log": "a", "max_txn_ops": 8}, Standing.ADDING),
+        ({"quota_backend_bytes": 10**7, "log_level": "debug"}, {"audit_log": "a"}, Standing.ADDING),
+        ({"max_txn_ops": 4}, {"audit_log": "a"}, Standing.PENDING),
+        ({"listen_client_urls": "http://127.0.0.1:0"}, {"audit_log": "a"}, Standing.PENDING),
+        ({"backup_url": "b", "backup_restore": True}, {"backup_url": "b", "audit_log": "a"}, Standing.PENDING),
+        ({}, {"quota_backend_bytes": 0}, Standing.PENDING),
         ({"audit_log": "a"}, {"audit_log": "b"}, Standing.PENDING),
-        ({"audit_log": "a"}, LIMITS | {"audit_log": "b"}, Standing.PENDING),
-        ({"admission": "limits"}, LIMITS | {"audit_log": "a"}, Standing.PENDING),
+        ({"audit_log": "a"}, LIMITS | {"audit_log": "b"}, Standing.ADDING),
+        ({"admission": "limits"}, LIMITS | {"audit_log": "a"}, Standing.ADDING),
         ({"admission": [first]}, {"admission": [second]}, Standing.PENDING),
         ({"admission": [first]}, LIMITS, Standing.PENDING),
-        ({"admission": [partial(first, 1)]}, {"admission": [partial(first, 2), second]}, Standing.PENDING),
+        ({"admission": [partial(first, 1)]}, {"admission": [partial(first, 2), second]}, Standing.ADDING),
         ({"admission": [first, second]}, {"admission": [first]}, Standing.OMITTING),
         ({"admission": [first, second]}, LIMITS, Standing.OMITTING),
         ({"admission": [first, first]}, {"admission": [first]}, Standing.OMITTING),
@@ -154,7 +172,7 @@ def serves(store):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("more", [{}, {"max_txn_ops": 4}], ids=["at once", "pending"])
+@pytest.mark.parametrize("more", [{}, {"max_txn_ops": 4}], ids=["same settings", "other settings"])
 def test_process_whose_new_protection_cannot_start_gets_the_error(tmp_path, more):
     with open_store_blocking("data", **more) as old:
         with pytest.raises(trimaran.ConfigError, match="audit_log cannot be opened"):
@@ -165,13 +183,118 @@ def test_process_whose_new_protection_cannot_start_gets_the_error(tmp_path, more
 
 
 @pytest.mark.long
-def test_reload_that_omits_the_quota_keeps_the_old_host(tmp_path, caplog):
+def test_reload_keeps_an_omitted_quota_and_resets_one_that_is_given_as_its_default(tmp_path, caplog):
+    def quota():
+        return record.read_record(tmp_path / "data").limits.quota
+
     with open_store_blocking("data", quota_backend_bytes=10**7):
-        new = open_store_blocking("data")
+        rolled_back = open_store_blocking("data")
+    with rolled_back:
+        until(lambda: len(hosts(tmp_path / "data")) == 2)
+        assert (quota(), "quota_backend_bytes" in caplog.text) == (10**7, False)
+        new = open_store_blocking("data", quota_backend_bytes=0)
     with new:
-        until(lambda: "has had quota_backend_bytes" in caplog.text)
-        new.put("k", b"")
+        until(lambda: quota() == 0)
+
+
+@pytest.mark.long
+def test_process_that_adds_a_protection_and_changes_a_value_gets_both_at_once():
+    with open_store_blocking("data", max_txn_ops=100), open_store_blocking("data", max_txn_ops=8, **LIMITS) as new:
+        assert (is_checked(new), has_limit(new)) == (True, True)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("needed", [{"listen_client_urls": "http://127.0.0.1:0"}, {"audit_log": "audit.log"}])
+@pytest.mark.parametrize("added", [LIMITS, {"observers": "ledger"}])
+def test_process_that_may_not_add_its_protection_is_refused(tmp_path, install, needed, added):
+    install("ledger", required=True)
+    install("optional", required=False)
+    with open_store_blocking("data", **needed):
+        with pytest.raises(trimaran.StartupError, match=next(iter(needed))):
+            open_store_blocking("data", **added)
+        open_store_blocking("data", observers="optional").close()
     assert len(hosts(tmp_path / "data")) == 1
+
+
+@pytest.mark.long
+def test_process_is_refused_beside_a_server_without_its_protection(tmp_path, install):
+    install("ledger", required=True)
+    install("optional", required=False)
+    (tmp_path / "check.py").write_text(CHECK)
+    with running(server(tmp_path, f"--admission={tmp_path}/check.py")):
+        open_store_blocking("data", admission="./check.py", observers="optional").close()
+        for added in ({"audit_log": "audit.log"}, {"admission": [first]}, {"observers": "ledger"}):
+            with pytest.raises(trimaran.StoreConflictError, match="restart the server with that"):
+                open_store_blocking("data", **added)
+
+
+@pytest.mark.long
+def test_release_that_adds_a_protection_leaves_the_data_readable_for_the_previous_one(tmp_path):
+    with holding(OPENING, tmp_path, previous_release(tmp_path)), open_store_blocking("data", **LIMITS) as new:
+        assert is_checked(new)
+        assert "keeping the cluster version" in (tmp_path / "data/trimaran.run/host.log").read_text()
+
+
+@pytest.mark.long
+def test_variable_lets_a_reload_drop_a_protection(tmp_path, monkeypatch):
+    with open_store_blocking("data", audit_log="audit.log", **LIMITS):
+        monkeypatch.setenv("TRIMARAN_FORGET", "audit_log, backup_url")
+        new = open_store_blocking("data", **LIMITS)
+    with new:
+        until(lambda: record.read_protections(tmp_path / "data") == ["admission=limits"])
+
+
+def test_variable_drops_only_what_it_names_and_the_process_omits(monkeypatch):
+    recorded(audit_log="audit.log", **LIMITS)
+    assert "TRIMARAN_FORGET=admission=limits,audit_log" in refusal_of()
+    monkeypatch.setenv("TRIMARAN_FORGET", "audit_log")
+    assert "has had admission=limits, and" in refusal_of()
+    assert recorded(audit_log="audit.log", **LIMITS).protections == ["admission=limits", "audit_log"]
+    for _ in range(2):
+        assert recorded(**LIMITS).protections == ["admission=limits"]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("more", [{}, {"admission": [first]}, {"authorization": [allow]}, None])
+def test_refused_command_gets_through_after_the_command_that_it_prints(tmp_path, more):
+    data, settings = tmp_path / "data", {"backup_url": "backup", **(more or {})}
+    with open_node_blocking(data_dir=data, **settings) as node:
+        node.put("flags", b"invalid")
+    before = record.read_protections(data)
+    if more is None:
+        shutil.rmtree(data)
+        cli("snapshot", "restore", "backup", "--data-dir", data, "--adopt")
+    follow_advice(cli("--endpoints", data, "del", "flags", exit_code=1).output)
+    cli("--endpoints", data, "del", "flags")
+    assert recorded(**settings).protections == before
+    cli("snapshot", "restore", "backup", "--if-needed", "--data-dir", "restored")
+    assert "gap" not in cli("backup", "status", "backup").output
+    with open_node_blocking(data_dir="restored") as node:
+        assert node.get("flags") is None
+
+
+def test_check_names_the_protections_that_a_snapshot_lacks():
+    recorded(audit_log="audit.log", **LIMITS)
+    assert "protections: admission=limits, audit_log. A snapshot lacks them" in cli("check", "data").output
+
+
+@pytest.mark.long
+def test_products_file_applies_beside_a_members_file(tmp_path):
+    (tmp_path / "member.toml").write_text('data-dir = "{config_dir}/member"\nmax-txn-ops = 8')
+    product = 'data-dir = "data"\nadmission = "limits"\n[plugins.admission.limits.prefixes.""]\nmax_value_bytes = 4'
+    (tmp_path / "product.toml").write_text(product)
+    with open_store_blocking("member.toml", config_file="product.toml") as store:
+        assert (is_checked(store), has_limit(store), (tmp_path / "data").exists()) == (True, True, False)
+
+
+@pytest.mark.parametrize(
+    ("line", "named"), [("admission = {!r}", "admission"), ("[plugins.observer.audit]\nfile = {!r}", "observer.audit")]
+)
+def test_files_that_disagree_are_refused(tmp_path, line, named):
+    for name in ("member", "product"):
+        (tmp_path / f"{name}.toml").write_text(line.format(name))
+    with pytest.raises(trimaran.ConfigError, match=f"different values for .*{named}"):
+        open_store_blocking("member.toml", config_file="product.toml")
 
 
 @pytest.mark.long
@@ -317,29 +440,56 @@ def refusal_of(**settings):
 
 
 @pytest.mark.parametrize(
-    ("name", "value"),
+    "settings",
     [
-        ("quota_backend_bytes", 10**7),
-        ("auto_compaction_retention", 0),
-        ("auto_compaction_retention", "1h"),
-        ("auto_compact_when_full", False),
+        {"quota_backend_bytes": 10**7},
+        {"auto_compaction_retention": 0},
+        {"auto_compaction_retention": "1h"},
+        {"auto_compaction_retention": 1000, "auto_compaction_mode": "revision"},
+        {"auto_compact_when_full": False},
     ],
 )
-def test_limit_is_required_until_it_is_forgotten(name, value):
-    recorded(**{name: value})
-    advice = refusal_of()
-    assert f"has had {name}," in advice
-    follow_advice(advice)
+def test_limit_stays_until_it_is_forgotten(settings):
+    given = recorded(**settings)
+    assert given.limits != Limits()
+    assert recorded() == recorded(**dict.fromkeys(settings)) == given
+    cli("forget", "data", name := next(iter(settings)))
     assert name not in record.read_record(Path("data")).settings
-    assert not recorded().limits
+    assert recorded().limits == Limits()
 
 
-def test_limit_may_change_and_a_record_of_0_8_has_its_limits(tmp_path):
+def test_inherited_quota_is_enforced():
+    recorded(quota_backend_bytes=10**6)
+    with open_node_blocking(data_dir="data") as node, pytest.raises(errors.NoSpace):
+        node.put("k", bytes(1_200_000))
+
+
+def test_each_limit_changes_alone_and_can_return_to_its_default():
+    recorded(quota_backend_bytes=10**7, auto_compaction_retention="1h", auto_compact_when_full=False)
+    assert recorded(auto_compact_when_full=True).limits == Limits(10**7, 3600)
+    assert recorded(quota_backend_bytes=0).limits == Limits(0, 3600)
+
+
+@pytest.mark.long
+def test_server_inherits_limits_and_records_those_that_it_is_given(tmp_path):
     recorded(quota_backend_bytes=10**7, auto_compaction_retention="1h")
-    older = recorded(quota_backend_bytes=10**8, auto_compaction_retention="2h")._asdict()
-    del older["limits"]
+    with running(server(tmp_path, "--quota-backend-bytes=20000000")):
+        assert record.read_record(Path("data")).limits == Limits(2 * 10**7, 3600)
+
+
+@pytest.mark.parametrize("has_names", [True, False], ids=["0.9", "0.8"])
+@pytest.mark.parametrize(
+    "settings",
+    [{"auto_compaction_retention": "1h"}, {"auto_compaction_retention": 0}, {"auto_compact_when_full": False}],
+)
+def test_older_record_loses_no_history_that_its_limits_kept(tmp_path, settings, has_names):
+    settings = settings | {"quota_backend_bytes": 10**7}
+    given = recorded(**settings)
+    older = given.as_json() | {"limits": list(settings)}
+    if not has_names:
+        del older["limits"]
     (tmp_path / "data" / record.FILE).write_text(json.dumps(older))
-    assert "has had quota_backend_bytes, auto_compaction_retention," in refusal_of()
+    assert recorded().settings == given.settings
 
 
 def test_server_is_refused_on_a_programs_directory():
@@ -399,7 +549,7 @@ def test_record_keeps_the_order_of_the_authorizers(tmp_path):
 
 def test_record_of_0_6_requires_its_unnamed_checks(tmp_path):
     settings = {"authorization": [lambda *_: None], "admission": [first], "audit_log": "audit.log"}
-    older = recorded(**settings)._asdict()
+    older = recorded(**settings).as_json()
     del older["protections"], older["limits"]
     (tmp_path / "data" / record.FILE).write_text(json.dumps(older))
     assert "admission=unnamed" in refusal_of()

@@ -1,0 +1,130 @@
+"""Keeps a copy or a restore of a store from writing to the backup or the audit log of its original.
+
+For example, production's directory is copied for staging, and started with production's settings. It would take over the
+backup, and the next restore would have staging's data. So it is refused, until it gets another URL, or until
+`trimaran backup adopt` says that it replaces the original. trimaran_support/belongings.py tells the two apart.
+"""
+
+from __future__ import annotations
+
+import os
+import shlex
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+import trio
+
+from trimaran.disk.datadir import is_used
+from trimaran.file_status import is_file
+from trimaran.hooks.log import Logger
+from trimaran.hooks.storage import StorageError
+from trimaran.node import ConfigError, NodeConfig, read_identity
+from trimaran.runtime.storage.repair_files import is_clustered
+from trimaran_settings.protections import ADOPT_VARIABLE, AUDIT_LOG, BACKUP
+from trimaran_support.belongings import Belongings, adopt, adopt_command, note_use, read_belongings
+
+_AUDIT: Final = "observer.audit"
+
+
+class Places(NamedTuple):
+    """Where a node writes outside its store. Each is empty if the node has none."""
+
+    backup: str
+    audit_log: str
+    #: Whether it has `backup_restore`.
+    restores: bool
+
+
+def places_of(config: NodeConfig) -> Places:
+    audit_log = audit_log_in(config.plugin_options) if "audit" in config.observers else ""
+    if "backup" not in config.tasks:
+        return Places("", audit_log, restores=False)
+    from trimaran_backup.places import place_of  # only now, because most stores have no backup
+
+    backup, restores = place_of(config.plugin_options.get("tasks.backup", {}))
+    return Places(backup, audit_log, restores)
+
+
+def audit_log_in(plugin_options: Mapping[str, Mapping[str, Any]]) -> str:
+    file = plugin_options.get(_AUDIT, {}).get("file")
+    return os.path.realpath(file) if file else ""
+
+
+def is_adopted_by_variable(data_dir: Path) -> bool:
+    named = os.environ.get(ADOPT_VARIABLE)
+    return bool(named) and os.path.realpath(str(named)) == os.path.realpath(data_dir)
+
+
+async def require_own_places(config: NodeConfig) -> None:
+    """Raises ConfigError if a node with its store in its directory would write to another directory's place.
+
+    Also raises StorageError, OSError.
+    """
+    data_dir = config.data_dir.absolute()
+    places = places_of(config)
+    if not (places.backup or places.audit_log) or not is_used(data_dir):
+        return
+    if is_clustered(data_dir) and not config.force_new_cluster:  # it can run only in its original's place
+        return
+    if is_adopted_by_variable(data_dir):
+        adopt(data_dir)
+        return
+    belongings = read_belongings(data_dir)
+    is_new_to_backup = belongings.is_originals(places.backup) or belongings.may_be_originals(places.backup)
+    if places.restores and is_new_to_backup:  # it replaces the backup's owner, or waits for that as a standby
+        return
+    taken = {}
+    if places.backup and await _is_originals_backup(data_dir, belongings, places.backup):
+        taken[BACKUP] = places.backup
+    if places.audit_log and _is_originals_audit_log(data_dir, belongings, places.audit_log):
+        taken[AUDIT_LOG] = places.audit_log
+    if taken:
+        raise ConfigError(_refusal(data_dir, belongings, taken))
+
+
+async def _is_originals_backup(data_dir: Path, belongings: Belongings, url: str) -> bool:
+    if not belongings.may_be_originals(url):
+        return belongings.is_originals(url)
+    from trimaran_backup.errors import ArchiveError
+    from trimaran_backup.places import has_other_cluster
+
+    identity = read_identity(data_dir)
+    cluster_id = identity.cluster if identity else 0
+    try:
+        return await trio.to_thread.run_sync(has_other_cluster, url, cluster_id, abandon_on_cancel=True)
+    except ArchiveError as error:
+        raise ConfigError(
+            f"{data_dir} is a restore, and the backup {url} may be its original's, but cannot be checked: {error}. "
+            f"If this directory replaces the original for good, run `{adopt_command(data_dir)}`"
+        ) from error
+
+
+def _is_originals_audit_log(data_dir: Path, belongings: Belongings, file: str) -> bool:
+    """A file that is missing, or is inside the directory, is not shared: the original may be on another machine."""
+    if not is_file(file) or Path(file).is_relative_to(os.path.realpath(data_dir)):
+        return False
+    if belongings.may_be_originals(file):
+        return os.stat(file).st_size > 0
+    return belongings.is_originals(file)
+
+
+def _refusal(data_dir: Path, belongings: Belongings, taken: Mapping[str, str]) -> str:
+    is_copy = any(map(belongings.is_originals, taken.values()))
+    variable = f"{ADOPT_VARIABLE}={shlex.quote(str(data_dir))}"
+    where = "Without a shell, or if the file system renumbers its files at each mount" if is_copy else "Without a shell"
+    return (
+        f"{data_dir} is a {'copy' if is_copy else 'restore'}, and another directory has written to "
+        f"{' and '.join(taken.values())}: give this one another {' and '.join(taken)}. If it replaces the original "
+        f"for good, run `{adopt_command(data_dir)}`. {where}, set {variable} instead"
+    )
+
+
+def note_places(config: NodeConfig, log: Logger) -> None:
+    """Record the places of a node that has started. A full disk must not stop it."""
+    places = places_of(config)
+    if used := [each for each in (places.backup, places.audit_log) if each]:
+        try:
+            note_use(config.data_dir, used, has_backup=bool(places.backup))
+        except StorageError as error:
+            log.warning("settings_not_recorded", reason=str(error))

@@ -1,0 +1,72 @@
+"""An application does not keep the host of a script that cannot reach the backup."""
+
+import os
+
+import pytest
+
+from tests.apps.cli.s3_server import BUCKET
+from tests.apps.cli.test_snapshot_s3 import s3  # noqa: F401
+from tests.apps.host.shared.hosts import holding, hosts, until
+from tests.plugins.tasks.backup.live import cli
+from trimaran import open_node_blocking, open_store_blocking
+from trimaran_backup.errors import ArchiveError
+from trimaran_backup.places import check_writable
+from trimaran_host.backup_failures import BackupFailures
+from trimaran_host.shared.decision import Facts, OwnState, Role, Step, decide
+from trimaran_host.shared.run_directory import RunDirectory
+from trimaran_host.shared.terms import Terms
+
+WRONG_SECRET = ["env", "AWS_SECRET_ACCESS_KEY=wrong"]
+
+
+@pytest.mark.long
+@pytest.mark.usefixtures("s3")
+def test_application_replaces_the_host_of_a_running_script(tmp_path):
+    data, url = tmp_path / "data", f"s3://{BUCKET}/shop/"
+    program = f"store = trimaran.open_store_blocking('data', backup_url={url!r}, open_timeout_s=120)"
+    open_node_blocking(data_dir=data, backup_url=url).close()
+    with holding(program, tmp_path, WRONG_SECRET), holding(program, tmp_path, [*WRONG_SECRET, "OTHER=1"]):
+        until(lambda: "not taking over" in RunDirectory(data).log.read_text())
+        assert len(hosts(data)) == 1
+        with open_store_blocking(data, backup_url=url) as app:
+            app.put("invoice", b"paid")
+            until(lambda: len(hosts(data)) == 2)
+    until(lambda: not RunDirectory(data).observe().has_host)
+    cli("snapshot", "restore", url, "--data-dir", tmp_path / "restored")
+    with open_node_blocking(data_dir=tmp_path / "restored") as node:
+        assert (node.get("invoice").value, len(hosts(data))) == (b"paid", 2)
+
+
+def test_each_environment_gets_one_host_until_an_upload_succeeds(tmp_path):
+    def may_take_over():
+        terms, failed = Terms("0.10.0", {}), run.observe().failed_environments
+        facts = Facts(frozenset([terms.digest]), has_host=True, terms=terms, is_served=True, failed_environments=failed)
+        states = (OwnState(Role.CONNECTED_PROGRAM, terms, has_entry=True, environment=each) for each in "abc")
+        return "".join(me.environment for me in states if decide(facts, me) is Step.SUCCEED)
+
+    run = RunDirectory(tmp_path)
+    run.create()
+    first, second = BackupFailures(run, "a"), BackupFailures(run, "b")
+    first.note_upload(has_failed=True)
+    assert may_take_over() == "bc"
+    first._lock.close()  # as at its exit
+    assert may_take_over() == ""
+    second.note_upload(has_failed=True)
+    assert may_take_over() == "c"
+    second.note_upload(has_failed=False)
+    assert may_take_over() == ""
+    second.note_upload(has_failed=True)
+    assert may_take_over() == "ac"
+    second.note_upload(has_failed=False)
+
+
+def test_archive_without_the_stores_claim_is_no_reason_to_take_over(tmp_path):
+    data, backup = tmp_path / "data", tmp_path / "backup"
+    open_node_blocking(data_dir=data, backup_url=str(backup)).close()
+    before = sorted(os.listdir(backup))
+    check_writable(f"{backup}/", data)
+    assert sorted(os.listdir(backup)) == before
+    backup.rename(tmp_path / "on another server")
+    backup.mkdir()
+    with pytest.raises(ArchiveError, match="lacks this store's claim"):
+        check_writable(f"{backup}/", data)
