@@ -60,7 +60,7 @@ def adopt(data_dir: Path) -> None:
 
 def print_adopt_step(data_dir: Path) -> None:
     step = belongings.adopt_command(data_dir)
-    click.echo(f"if it replaces a store with a backup or an audit log, next run: {step}", err=True)
+    click.echo(f"if it replaces a store with a backup or an audit log for good, next run: {step}", err=True)
 
 
 @backup.command(cls=OfflineCommand, context_settings={"show_default": True})

@@ -103,6 +103,7 @@ class MigrateCommand:
         from trimaran.hooks.order import AwayError, SharedLogError
         from trimaran.hooks.storage import StorageError
         from trimaran.node import ConfigError
+        from trimaran_cli.backup import print_adopt_step
         from trimaran_cli.into_log import target_directory
         from trimaran_cli.migration.fence import MigrationFailed
         from trimaran_client.recipes.snapshot import SnapshotIncomplete
@@ -134,6 +135,8 @@ class MigrateCommand:
         ) as error:
             raise Failed(f"nothing was moved: {error}") from error
         self._report(moved, self._flags["order"] if made else into)
+        if into and not made:
+            print_adopt_step(into)
 
     async def _move(self, data_dir: Path) -> Migrated:
         from trimaran_cli.migration.directory import migrate

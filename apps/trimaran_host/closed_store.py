@@ -151,6 +151,7 @@ def _record(run: RunDirectory) -> Record:
     is_current = terms is None or series(terms.version) >= _RECORDED_SINCE
     if is_current and (record := read_record(run.data_dir)):
         return record
-    if exists(run.terms):  # a program has run with settings that it did not record, such as an audit log
-        raise ConfigError(f"{run.data_dir} has no current {FILE}, which commands need: start the store's program once")
+    # A program has run with settings that it did not record, such as an audit log. A refused start leaves terms too.
+    if exists(run.terms) and not (is_current and read_belongings(run.data_dir).is_unused_restore):
+        raise ConfigError(f"it has no current {FILE}, which commands need: start the store's program once")
     return UNRECORDED

@@ -39,7 +39,9 @@ _LOG: Final = logging.getLogger("trimaran")
 async def succeed(successor: Participant, resolved: Resolved) -> bool:
     """Wait until the old host has exited. False if the change is no longer due. Raises OSError, or a StartupError."""
     running = successor.run.read_terms() or successor.terms
-    if running == successor.terms and not await _reaches_backup(resolved.config):
+    facts = successor.run.observe()
+    is_rescue = running == successor.terms or (facts.is_in_use and facts.needs_rescue_by(successor.terms))
+    if is_rescue and not await _reaches_backup(resolved.config):
         return False
     await _check(successor.run, running, successor.terms, resolved)
     if await successor.next_step(Role.SUCCESSOR, POLL_S) is not Step.SUCCEED:
@@ -53,7 +55,7 @@ async def succeed(successor: Participant, resolved: Resolved) -> bool:
 
 
 async def _reaches_backup(config: NodeConfig) -> bool:
-    """Whether it could do better than a host with the same terms, whose uploads fail (backup_failures.py)."""
+    """Whether it could do better than a host with such terms, whose uploads fail (backup_failures.py)."""
     if not (url := places_of(config).backup):
         return False
     from trimaran_backup.errors import ArchiveError

@@ -10,7 +10,7 @@ from collections.abc import Collection, Mapping
 from dataclasses import replace
 from typing import Any, Final, NamedTuple
 
-from trimaran.member.base.config import AutoCompactionMode
+from trimaran.member.base.config import QUOTA_BYTES, AutoCompactionMode
 from trimaran.runtime.base.config import NodeConfig
 from trimaran_settings.protections import LIMITS, QUOTA, RETENTION, WHEN_FULL
 
@@ -69,7 +69,7 @@ class Limits(NamedTuple):
 
     def as_json(self) -> dict[str, Any]:
         """Release 0.9 inherits nothing, but requires each keyword in here. So it cannot drop history that must stay."""
-        required = {RETENTION: self.keeps_history, WHEN_FULL: not self.drops_when_full}
+        required = {QUOTA: self.quota > QUOTA_BYTES, RETENTION: self.keeps_history, WHEN_FULL: not self.drops_when_full}
         return self._asdict() | {"mode": self.mode.value} | {name: True for name in required if required[name]}
 
 

@@ -67,7 +67,7 @@ def require_fixed_places(config: NodeConfig) -> None:
         if os.path.realpath(path) != os.path.realpath(os.path.join(home, path)):
             raise ConfigError(
                 f"{name} is the relative path {path}, so each working directory would get its own: make it absolute, "
-                f"or run every process in {home}"
+                f"as in {os.path.abspath(path)}"
             )
 
 

@@ -41,14 +41,22 @@ class Belongings(NamedTuple):
     origin: Origin
     inodes: dict[str, int]
     inode: int | None
+    #: For an adopted restore, the inode that `lock` had then. None if the directory was yet to be moved into place.
+    adopted_inode: int | None = None
+
+    @property
+    def is_unused_restore(self) -> bool:
+        """Whether it was restored, and has had neither a backup nor an audit log since."""
+        return self.origin is not Origin.ORIGINAL and not self.inodes
 
     def is_originals(self, place: str) -> bool:
         """Whether this directory is a copy of one that has used the place."""
         return place in self.inodes and self.inodes[place] != self.inode
 
     def may_be_originals(self, place: str) -> bool:
-        """Whether this is a restore, and the place is new to it."""
-        return self.origin is Origin.RESTORED and place not in self.inodes
+        """Whether this is a restore that was not adopted, or a copy of one that was, and the place is new to it."""
+        is_copy = self.adopted_inode not in (None, self.inode)
+        return (self.origin is Origin.RESTORED or is_copy) and place not in self.inodes
 
 
 def read_belongings(data_dir: Path) -> Belongings:
@@ -60,33 +68,34 @@ def read_belongings(data_dir: Path) -> Belongings:
         content = path.read_bytes()
     try:
         found = json.loads(content)
-        return Belongings(Origin(found["origin"]), dict(found["inodes"]), inode)
+        return Belongings(Origin(found["origin"]), dict(found["inodes"]), inode, found["adopted_inode"])
     except (ValueError, KeyError, TypeError) as error:
         raise StorageError(f"{path} is damaged ({error}): delete it, unless this directory is a copy") from error
 
 
 def mark_restored(data_dir: Path) -> None:
-    _write(data_dir, Origin.RESTORED, {})
+    _write(data_dir, Belongings(Origin.RESTORED, {}, None))
 
 
 def note_use(data_dir: Path, places: Iterable[str], *, has_backup: bool) -> None:
     """Record that these places belong to this directory."""
     earlier = read_belongings(data_dir)
-    inodes = earlier.inodes | dict.fromkeys(places, _lock_inode(data_dir))
-    origin = earlier.origin
-    if origin is Origin.ADOPTED and has_backup:
-        origin = Origin.ORIGINAL
-    if (origin, inodes) != (earlier.origin, earlier.inodes):
-        _write(data_dir, origin, inodes)
+    changed = earlier._replace(inodes=earlier.inodes | dict.fromkeys(places, _lock_inode(data_dir)))
+    if earlier.origin is Origin.ADOPTED and has_backup:
+        changed = changed._replace(origin=Origin.ORIGINAL, adopted_inode=None)
+    if changed != earlier:
+        _write(data_dir, changed)
 
 
-def adopt(data_dir: Path) -> None:
-    """Give the directory all places of its original."""
+def adopt(data_dir: Path, *, will_move: bool = False) -> None:
+    """Give the directory all places of its original. If its files `will_move`, their next `lock` gets those too."""
     earlier = read_belongings(data_dir)
-    inodes = dict.fromkeys(earlier.inodes, _lock_inode(data_dir))
-    origin = Origin.ADOPTED if earlier.origin is Origin.RESTORED else earlier.origin
-    if (origin, inodes) != (earlier.origin, earlier.inodes):
-        _write(data_dir, origin, inodes)
+    inode = _lock_inode(data_dir)
+    changed = earlier._replace(inodes=dict.fromkeys(earlier.inodes, inode))
+    if earlier.origin is not Origin.ORIGINAL:
+        changed = changed._replace(origin=Origin.ADOPTED, adopted_inode=None if will_move else inode)
+    if changed != earlier:
+        _write(data_dir, changed)
 
 
 def adopt_command(data_dir: Path) -> str:
@@ -105,10 +114,11 @@ def _lock_inode(data_dir: Path) -> int:
         return path.stat().st_ino
 
 
-def _write(data_dir: Path, origin: Origin, inodes: dict[str, int]) -> None:
-    path, content = data_dir / FILE, json.dumps({"origin": origin, "inodes": inodes}).encode()
+def _write(data_dir: Path, belongings: Belongings) -> None:
+    path = data_dir / FILE
+    fields = {"origin": belongings.origin, "inodes": belongings.inodes, "adopted_inode": belongings.adopted_inode}
     with _explained(path):
-        replace_file(path, content, like=data_dir / "format")
+        replace_file(path, json.dumps(fields).encode(), like=data_dir / "format")
 
 
 @contextmanager

@@ -28,7 +28,7 @@ _EMPTIED: Final = "emptied"
 _STAYING: Final = ("format", LOCK, LOG_LINK)
 #: The files of a store that a new one may lack. Any others are the user's, such as an audit log.
 _OF_A_STORE: Final = re.compile(
-    r"(log|state)(\.db|-\d+\.mdb).*|forced|schedule|repairs|repairing|damaged|trimaran\.(history|index|no-backup)"
+    r"(log|state)(\.db|-\d+\.mdb).*|forced|schedule|repairs|repairing|damaged|trimaran\.(history|index|no-backup|owned)"
 )
 
 

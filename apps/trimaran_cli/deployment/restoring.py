@@ -309,7 +309,7 @@ class _Restore:
 
     def _restore(self, member: MemberFolder, config: NodeConfig) -> None:
         restored = self.fill(config)
-        adopt(config.data_dir)
+        adopt(config.data_dir, will_move=True)
         click.echo(f"Restored revision {restored.revision}{f' for {member.name}' if member.transport else ''}.")
 
     def _mark(self) -> None:

@@ -30,7 +30,8 @@ def restore_snapshot(
     >>> trimaran.recipes.restore_snapshot("backup.db", data_dir="restored").revision
     2
 
-    It blocks until it is done: in an async program, call it in a worker thread.
+    It blocks until it is done: in an async program, call it in a worker thread. If the new directory replaces a store with
+    a backup or an audit log, then run `trimaran backup adopt` on it.
 
     Args:
         path: the snapshot file.

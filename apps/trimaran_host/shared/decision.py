@@ -98,6 +98,11 @@ class Facts(NamedTuple):
         """Whether a client depends on the terms in force."""
         return self.terms is not None and self.terms.digest in self.clients
 
+    def needs_rescue_by(self, own: Terms) -> bool:
+        """Whether the host's uploads fail, and a host with these terms would serve its clients as well."""
+        is_alike = self.terms is not None and not self.terms.is_server and own.is_like(self.terms)
+        return is_alike and bool(self.failed_environments)
+
     def standing(self, own: Terms) -> Standing:
         """Compare `own` with the terms in force."""
         if self.terms is None:
@@ -170,8 +175,8 @@ def decide(facts: Facts, me: OwnState) -> Step:
 def _is_due(facts: Facts, me: OwnState) -> bool:
     """Whether its terms should replace those of the host that is serving."""
     standing = facts.standing(me.terms)
-    if standing is Standing.IN_FORCE:  # it may have the credentials that the host lacks
-        return bool(facts.failed_environments) and me.environment not in facts.failed_environments
+    if facts.needs_rescue_by(me.terms) and me.environment not in facts.failed_environments:
+        return True  # it may have the credentials that the host lacks
     is_unused = not facts.is_in_use and (not me.was_in_force or me.waited_s > SUPERSEDED_S)
     return standing is Standing.ADDING or (standing is Standing.PENDING and is_unused)
 

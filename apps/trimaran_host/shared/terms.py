@@ -1,7 +1,7 @@
 """Compares a process's release and settings with the host's, to tell whether and when they should take effect.
 
 Pure. A process's release and settings are called its *terms*, and those of the running host are *in force*. A
-*protection* is a backup, an admission check, a required observer or an audit log.
+*protection* is a backup, an admission check, a required observer, an audit log or access control.
 
 For example, a host runs with a backup. A new worker that adds an audit log gets a new host immediately. One that only
 changes the quota waits until the old workers have left. One that omits the backup uses the running host, and never
@@ -116,6 +116,11 @@ class Terms(NamedTuple):
             if name not in self.protections() and not is_optional:  # it is replaced, forgotten, or listed by `omits`
                 spare += running._of(name)
         return [name for name in running.settings if name not in self.settings and name not in spare]
+
+    def is_like(self, other: Terms) -> bool:
+        """Whether the two differ at most in their limits and their logging."""
+        names = {*self.settings, *other.settings} - {*LIMITS, "auto_compaction_mode", *LOG_SETTINGS}
+        return self.version == other.version and self._agrees(other, names)
 
     def _serves_with(self, protection: str) -> bool:
         """Whether this is a server with that check or observer. It has no entry for each, only their names in one."""

@@ -16,13 +16,13 @@ from typing import Any, Final, NamedTuple
 import trio
 
 from trimaran.disk.datadir import is_used
-from trimaran.file_status import is_file
+from trimaran.file_status import exists, is_file
 from trimaran.hooks.log import Logger
 from trimaran.hooks.storage import StorageError
 from trimaran.node import ConfigError, NodeConfig, read_identity
 from trimaran.runtime.storage.repair_files import is_clustered
 from trimaran_settings.protections import ADOPT_VARIABLE, AUDIT_LOG, BACKUP
-from trimaran_support.belongings import Belongings, adopt, adopt_command, note_use, read_belongings
+from trimaran_support.belongings import Belongings, Origin, adopt, adopt_command, note_use, read_belongings
 
 _AUDIT: Final = "observer.audit"
 
@@ -67,10 +67,11 @@ async def require_own_places(config: NodeConfig) -> None:
         return
     if is_clustered(data_dir) and not config.force_new_cluster:  # it can run only in its original's place
         return
-    if is_adopted_by_variable(data_dir):
-        adopt(data_dir)
-        return
     belongings = read_belongings(data_dir)
+    if is_adopted_by_variable(data_dir):
+        if belongings.origin is Origin.RESTORED:  # `note_places` does it for a copy, which must start on a full disk
+            adopt(data_dir)
+        return
     is_new_to_backup = belongings.is_originals(places.backup) or belongings.may_be_originals(places.backup)
     if places.restores and is_new_to_backup:  # it replaces the backup's owner, or waits for that as a standby
         return
@@ -101,16 +102,17 @@ async def _is_originals_backup(data_dir: Path, belongings: Belongings, url: str)
 
 
 def _is_originals_audit_log(data_dir: Path, belongings: Belongings, file: str) -> bool:
-    """A file that is missing, or is inside the directory, is not shared: the original may be on another machine."""
-    if not is_file(file) or Path(file).is_relative_to(os.path.realpath(data_dir)):
+    if Path(file).is_relative_to(os.path.realpath(data_dir)):  # it was copied too
         return False
-    if belongings.may_be_originals(file):
-        return os.stat(file).st_size > 0
+    if belongings.may_be_originals(file):  # a restore cannot tell a log that was just rotated from a new one
+        return is_file(file) and os.stat(file).st_size > 0
+    if exists(file) and not is_file(file):  # a device or a pipe, which keeps no records
+        return False
     return belongings.is_originals(file)
 
 
 def _refusal(data_dir: Path, belongings: Belongings, taken: Mapping[str, str]) -> str:
-    is_copy = any(map(belongings.is_originals, taken.values()))
+    is_copy = belongings.origin is Origin.ADOPTED or any(map(belongings.is_originals, taken.values()))
     variable = f"{ADOPT_VARIABLE}={shlex.quote(str(data_dir))}"
     where = "Without a shell, or if the file system renumbers its files at each mount" if is_copy else "Without a shell"
     return (

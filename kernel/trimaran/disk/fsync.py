@@ -100,10 +100,16 @@ def _copy_access(model: os.stat_result, descriptor: int) -> None:
     """Only root can give a file away. Another user who may replace it, as after a pod's ID has changed, keeps the group."""
     own = os.fstat(descriptor)
     owner = model.st_uid if os.geteuid() == 0 else own.st_uid
-    if (owner, model.st_gid) != (own.st_uid, own.st_gid):
-        os.fchown(descriptor, owner, model.st_gid)
-    if own.st_mode != model.st_mode:  # a mount with fixed modes may refuse any change
-        os.fchmod(descriptor, stat.S_IMODE(model.st_mode))
+    mode = stat.S_IMODE(model.st_mode)
+    try:
+        if (owner, model.st_gid) != (own.st_uid, own.st_gid):
+            os.fchown(descriptor, owner, model.st_gid)
+    except PermissionError:
+        if os.geteuid() == 0:
+            raise
+        mode &= ~stat.S_IRWXG  # the user is not in that group, as after `chown -R USER`, and its own must gain nothing
+    if stat.S_IMODE(own.st_mode) != mode:  # a mount with fixed modes may refuse any change
+        os.fchmod(descriptor, mode)
 
 
 def rename_new(fresh: Path, path: Path) -> None:

@@ -75,7 +75,7 @@ def restore_archive(
             if refuses_cluster and (count := member_count(found.state)) > 1:
                 raise ArchiveError(
                     f"{url} is the backup of a cluster of {count} members, which may still be running: replace this "
-                    "member, or use `trimaran snapshot restore`"
+                    "member, or use `trimaran snapshot restore --adopt`"
                 )
             results.append(found)
             yield lambda: _parts(snapshots.enter_context(closing(found.state.snapshot())))

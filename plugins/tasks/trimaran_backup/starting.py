@@ -50,7 +50,7 @@ from trimaran_backup.standby import Standby, standby_reason
 from trimaran_backup.tenure import RestoredFrom, Tenure, TenureState, read_tenure, write_tenure
 from trimaran_backup.urls import open_destination
 from trimaran_cipher.keyring import Keyring
-from trimaran_support.belongings import Origin, adopt, adopt_command, read_belongings
+from trimaran_support.belongings import Origin, adopt, read_belongings
 from trimaran_support.s3_url import SCHEME
 from trimaran_support.swapping import beside
 from trimaran_tools import RestoreError
@@ -154,8 +154,7 @@ class BackupStart:
     def _restore_command(self) -> str:
         words = ["trimaran", "snapshot", "restore", self._options.url, "--data-dir", str(self._config.data_dir)]
         # Without its name, peer URLs and plugins, the command would restore another member than this one.
-        adopting = adopt_command(self._config.data_dir)
-        return f"`{shlex.join(words)}` and the member's own flags, such as --name, and then run `{adopting}`"
+        return f"`{shlex.join(words)} --adopt` and the member's own flags, such as --name"
 
     async def prepare(self) -> NodeConfig:
         """Restore the backup if necessary, and return the node's configuration.
@@ -297,11 +296,19 @@ class BackupStart:
         tenure = read_tenure(self._config.data_dir)
         if tenure and tenure.url in ("", str(self._destination)):  # it knows its place in this archive
             return
-        with trio.move_on_after(_LISTING_S), suppress(ArchiveError):  # it then logs `backup_not_current`
-            root = Root(await trio.to_thread.run_sync(listing, self._destination, abandon_on_cancel=True))
-            if folders := root.candidates():
-                source = RestoredFrom(folders[-1].id, 0, 0, is_rewind=True)
-                write_tenure(self._config.data_dir, _new_tenure()._replace(source=source))
+        try:
+            with trio.fail_after(_LISTING_S):
+                root = Root(await trio.to_thread.run_sync(listing, self._destination, abandon_on_cancel=True))
+        except (ArchiveError, trio.TooSlowError) as error:
+            if not self._is_lone_store:  # nothing restores a cluster automatically, and it logs `backup_not_current`
+                return
+            raise ConfigError(
+                f"{self._config.data_dir} must take over the backup {self._options.url}, which cannot be listed: "
+                f"{str(error) or 'no response'}. Try again, or start it without backup_url until then"
+            ) from error
+        if folders := root.candidates():
+            source = RestoredFrom(folders[-1].id, 0, 0, is_rewind=True)
+            write_tenure(self._config.data_dir, _new_tenure()._replace(source=source))
 
     async def _refuse_old_copy(self) -> None:
         """Otherwise it would take over the backup, whose newer writes the next automatic restore would then lack."""
@@ -322,8 +329,9 @@ class BackupStart:
                     self._archived_revision = head.end.revision
         if is_old_copy:
             raise ConfigError(
-                f"{self._config.data_dir} is an older copy of the store whose backup is in {self._options.url}. To load "
-                f"the newer data, {self._how_to_restore}. To keep this copy, give it another backup_url"
+                f"{self._config.data_dir} is an older copy of the store whose backup is in {self._options.url}. If the "
+                f"store has moved, use its new directory. If that is lost, {self._how_to_restore}. To keep this copy, "
+                "give it another backup_url"
             )
 
     def _require_revision(self, revision: int, archived_revision: int) -> None:
@@ -335,8 +343,8 @@ class BackupStart:
         if revision < archived_revision:
             raise ConfigError(
                 f"{self._config.data_dir} is an older copy of the store whose backup is in {self._options.url}: it has "
-                f"revision {revision}, and the backup has {archived_revision}. To load the newer data, "
-                f"{self._how_to_restore}. To keep this copy, give it another backup_url"
+                f"revision {revision}, and the backup has {archived_revision}. If the store has moved, use its new "
+                f"directory. If that is lost, {self._how_to_restore}. To keep this copy, give it another backup_url"
             )
 
     def _require_no_archive(self) -> None:
@@ -431,8 +439,8 @@ class BackupStart:
             return
         if self._is_in_cluster:
             remedy = (
-                "restore it with `trimaran cluster restore`, or with `trimaran snapshot restore` into a new directory "
-                "and then `trimaran backup adopt`"
+                "restore it with `trimaran cluster restore`, or with `trimaran snapshot restore --adopt` into a new "
+                "directory"
             )
         elif _is_alone(self._config, self._plugins):
             remedy = f"pass backup_restore, or restore it with {self._restore_command}"
@@ -441,7 +449,8 @@ class BackupStart:
         else:
             remedy = "restore it with `trimaran snapshot restore --order`"
         raise ConfigError(
-            f"no empty store is created, because {url} has a backup: {remedy}. For a new store, choose another backup_url"
+            f"no empty store is created, because {url} has a backup. For a new store, choose another backup_url. To "
+            f"replace the store that has written it, {remedy}"
         )
 
 
@@ -474,7 +483,8 @@ def restore_if_needed(
     _require_alone(config, plugins)
     try:
         if is_used(config.data_dir):
-            if read_belongings(config.data_dir).is_originals(str(open_destination(url))):
+            belongings, place = read_belongings(config.data_dir), str(open_destination(url))
+            if belongings.is_originals(place) or belongings.may_be_originals(place):
                 adopt(config.data_dir)
             return None
         check_no_failed_restore(config.data_dir)
@@ -490,7 +500,8 @@ def restore_if_needed(
                 require_no_backup_aside(destination, root)
                 return None
             found = _restore_folder(latest, replace(config, data_dir=made), plugins, key_file, _new_tenure())
-            return found._replace(problems=[*problems, *found.problems])
+        adopt(config.data_dir)  # now that it is in place, so that a copy of it is recognized
+        return found._replace(problems=[*problems, *found.problems])
     except (ArchiveError, RestoreError, OSError) as error:
         raise StorageError(f"cannot restore the backup into {config.data_dir}: {error}") from error
 
@@ -504,7 +515,7 @@ def _refuse_clear_text(latest: LatestFolder, config: NodeConfig, plugins: Plugin
         raise RestoreError(
             f"{latest.folder} is the backup of an encrypted store, but its data would be stored in clear text: select "
             "the store's wrapper (--wrappers encrypted --plugin-option wrapper.encrypted.key_file=FILE). To decrypt it, "
-            "restore it into an empty directory with `trimaran snapshot restore --plaintext`, and run `trimaran backup adopt`"
+            "restore it into an empty directory with `trimaran snapshot restore --plaintext --adopt`"
         )
 
 
@@ -530,5 +541,5 @@ def _restore_folder(
     note = latest.restore_note(found.restored.cluster_id, revision)
     source = RestoredFrom(latest.folder_id, latest.tip.index, revision, note=note)
     write_tenure(config.data_dir, tenure._replace(source=source))
-    adopt(config.data_dir)
+    adopt(config.data_dir, will_move=True)
     return found

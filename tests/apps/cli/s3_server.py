@@ -8,6 +8,7 @@ from contextlib import closing, contextmanager
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import boto3
+import pytest
 from botocore.config import Config
 from botocore.exceptions import BotoCoreError, ClientError
 
@@ -115,3 +116,19 @@ def faulty_proxy(server, fault, refuses=lambda headers: False):
         finally:
             proxy.shutdown()
             thread.join()
+
+
+@contextmanager
+def serving_s3(folder, **variables):
+    """A running server, with this process's AWS_ variables pointing at it."""
+    server = seaweedfs(folder)
+    with pytest.MonkeyPatch.context() as patch:
+        for name in [name for name in os.environ if name.startswith("AWS_")]:
+            patch.delenv(name)
+        for name, value in (environment(server.url) | variables).items():
+            patch.setenv(name, value)
+        server.start()
+        try:
+            yield server
+        finally:
+            server.kill()

@@ -37,6 +37,12 @@ def init(source, *flags, code=0):
     return cli("cluster", "init", "prod", "--port", free_ports(6), "--from", source, *flags, code=code)
 
 
+def far():
+    """A backup that is not beside the store."""
+    Path("far").mkdir(exist_ok=True)
+    return Path("far").absolute()
+
+
 def closed_store(**settings):
     with open_node_blocking(data_dir="old/data", **settings) as node:
         node.put("k", b"v")
@@ -148,31 +154,37 @@ def test_directory_of_a_node_that_is_behind_its_backup_is_refused(is_server):
 
 
 def test_store_that_has_not_recorded_its_backups_url_is_refused_until_it_has_run():
-    closed_store(backup_url="far")
+    closed_store(backup_url=far())
     file = Path("old/data/trimaran.archive")
     file.write_text(json.dumps({name: value for name, value in json.loads(file.read_text()).items() if name != "url"}))
     assert "cannot be compared with its backup" in refusal("old/data")
-    closed_store(backup_url="far")
+    closed_store(backup_url=far())
     init("old/data")
 
 
 def test_server_whose_backup_was_forgotten_is_copied_without_one():
-    closed_store(backup_url="far")
+    closed_store(backup_url=far())
     Path("old/data/trimaran.settings").unlink()
     cli(*shlex.split(re.search("first run: trimaran (.*)", refusal("old/data", "--no-backup"))[1]))
     init("old/data", "--no-backup")
 
 
 def test_copy_from_a_backup_that_has_never_run_is_not_compared():
-    closed_store(backup_url="far")
+    closed_store(backup_url=far())
     cli("snapshot", "restore", "far", "--data-dir", "restored")
-    closed_store(backup_url="far")
+    closed_store(backup_url=far())
     assert "Copied revision 2 " in init("restored")
 
 
 def test_missing_protections_are_refused_and_the_printed_flags_carry_them_over():
     limits = {"admission.limits": LIMITS}
-    closed_store(backup_url="far", backup_key_file="data.key", audit_log="a", admission="limits", plugin_options=limits)
+    closed_store(
+        backup_url=far(),
+        backup_key_file="data.key",
+        audit_log=Path("a").absolute(),
+        admission="limits",
+        plugin_options=limits,
+    )
     output = refusal("old/data")
     assert output.count(": pass --") == 3
     flags = [each.replace("FILE", "data.key") for each in printed_flags(output)]
@@ -185,7 +197,7 @@ def test_missing_protections_are_refused_and_the_printed_flags_carry_them_over()
 
 
 def test_printed_command_drops_the_refused_protections():
-    closed_store(backup_url="far", admission=[lambda request: None])
+    closed_store(backup_url=far(), admission=[lambda request: None])
     output = refusal("old/data", "--no-backup")
     assert "file in --admission" in output
     assert "the backup: pass a new URL" in output

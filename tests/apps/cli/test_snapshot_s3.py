@@ -14,7 +14,7 @@ from contextlib import contextmanager
 import pytest
 from click.testing import CliRunner
 
-from tests.apps.cli.s3_server import BUCKET, environment, faulty_proxy, seaweedfs
+from tests.apps.cli.s3_server import BUCKET, faulty_proxy, serving_s3
 from tests.build import python_path
 from tests.servers import running, trimaran
 from trimaran.client import open_node_blocking
@@ -30,17 +30,8 @@ VALUE = b"plaintext " * 100_000
 
 @pytest.fixture(scope="module", autouse=True)
 def s3(tmp_path_factory):
-    server = seaweedfs(tmp_path_factory.mktemp("s3"))
-    with pytest.MonkeyPatch.context() as patch:
-        for name in [name for name in os.environ if name.startswith("AWS_")]:
-            patch.delenv(name)
-        for name, value in environment(server.url).items():
-            patch.setenv(name, value)
-        server.start()
-        try:
-            yield server
-        finally:
-            server.kill()
+    with serving_s3(tmp_path_factory.mktemp("s3")) as server:
+        yield server
 
 
 @pytest.fixture(scope="module")

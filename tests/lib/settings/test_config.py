@@ -344,9 +344,9 @@ def test_errors_name_invisible_characters(tmp_path: Path, name: str, text: str, 
 def test_repeated_yaml_key_gets_a_warning_unless_it_overrides_a_merge(tmp_path: Path) -> None:
     text = "name: a\nname: b\npeer-transport-security:\n  auto-tls: true\n  auto-tls: false\n"
     path = file(tmp_path, text + "<<: {snapshot-count: 5}\nsnapshot-count: 6\n", "e.yml")
-    config, *_, warnings = resolve({"config_file": path})
-    assert config.name == "b"
-    assert warnings == (
+    resolved = resolve({"config_file": path})
+    assert resolved.config.name == "b"
+    assert resolved.warnings == (
         f"{path}:2: name is also set on line 1: remove one of them",
         f"{path}:5: auto-tls is also set on line 4: remove one of them",
     )

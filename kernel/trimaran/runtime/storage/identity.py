@@ -27,7 +27,7 @@ from trimaran.member.base.core import MemberRandomness
 _FILE = "member"
 _NO_DATA = (
     "unlike in etcd, `member` holds no data. To restore a snapshot, replace the whole directory with the result of "
-    "`trimaran snapshot restore`"
+    "`trimaran snapshot restore --adopt`"
 )
 REPLACED = f"was replaced, but {_NO_DATA}. To keep the data, put the old file back, or delete this one for instructions"
 _REMOVED = "removed yes"

@@ -4,6 +4,7 @@ import re
 import shlex
 import shutil
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -11,6 +12,7 @@ import trimaran
 from tests.apps.host.shared.hosts import guest
 from tests.plugins.tasks.backup.live import cli, contents
 from trimaran import errors, open_node_blocking, open_store_blocking
+from trimaran_backup.errors import ArchiveError
 from trimaran_support import belongings
 
 BOTH = {"backup_url": "backup", "audit_log": "audit.log"}
@@ -255,3 +257,39 @@ def test_disk_that_is_not_mounted_is_noticed(tmp_path, caplog, monkeypatch):
     (tmp_path / "mount/shop").rename("unmounted")
     put("data", "b", backup_url=url)
     assert ("mount its disk" in caplog.text, Path(url).exists()) == (True, False)
+
+
+@pytest.mark.parametrize("flag", ["--adopt", "--if-needed"])
+def test_copy_of_an_adopted_restore_is_refused(flag):
+    put("data", "a", backup_url="backup")
+    restore("archive", flag)
+    shutil.copytree("restored", "copy")
+    assert "is a copy" in refusal("copy", backup_url="backup")
+    put("restored", "b", backup_url="backup")
+    assert current_keys() == ["a", "b"]
+
+
+def test_adoption_outlasts_a_failed_listing(monkeypatch):
+    put("data", "a", backup_url="backup")
+    restore("salvage")
+    cli("backup", "adopt", "restored")
+    with monkeypatch.context() as outage:
+        outage.setattr("trimaran_backup.starting.listing", Mock(side_effect=ArchiveError("down")))
+        assert "cannot be listed: down" in refusal("restored", backup_url="backup")
+    put("restored", "b", backup_url="backup")
+    assert current_keys() == ["a", "b"]
+
+
+def test_copy_is_refused_while_the_audit_log_is_rotated():
+    put("data", "a", audit_log="audit.log")
+    shutil.copytree("data", "copy")
+    Path("audit.log").rename("audit.log.1")
+    assert "another audit_log" in refusal("copy", audit_log="audit.log")
+
+
+@pytest.mark.long
+def test_refused_start_does_not_lock_commands_out_of_a_restore():
+    put("data", "a", backup_url="backup")
+    restore("archive")
+    refusal("restored", open_store_blocking, backup_url="backup")
+    assert cli("--endpoints", "./restored", "get", "a").stdout.startswith("a")

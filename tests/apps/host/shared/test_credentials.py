@@ -4,8 +4,7 @@ import os
 
 import pytest
 
-from tests.apps.cli.s3_server import BUCKET
-from tests.apps.cli.test_snapshot_s3 import s3  # noqa: F401
+from tests.apps.cli.s3_server import BUCKET, serving_s3
 from tests.apps.host.shared.hosts import holding, hosts, until
 from tests.plugins.tasks.backup.live import cli
 from trimaran import open_node_blocking, open_store_blocking
@@ -17,6 +16,12 @@ from trimaran_host.shared.run_directory import RunDirectory
 from trimaran_host.shared.terms import Terms
 
 WRONG_SECRET = ["env", "AWS_SECRET_ACCESS_KEY=wrong"]
+
+
+@pytest.fixture
+def s3(tmp_path_factory):
+    with serving_s3(tmp_path_factory.mktemp("s3")) as server:
+        yield server
 
 
 @pytest.mark.long
@@ -58,6 +63,15 @@ def test_each_environment_gets_one_host_until_an_upload_succeeds(tmp_path):
     second.note_upload(has_failed=True)
     assert may_take_over() == "ac"
     second.note_upload(has_failed=False)
+
+
+@pytest.mark.parametrize(("setting", "takes_over"), [("quota_backend_bytes", True), ("max_txn_ops", False)])
+def test_application_with_a_limit_replaces_a_failing_host_that_lacks_it(setting, takes_over):
+    script, own = Terms("0.10.0", {}), Terms("0.10.0", {setting: "8"})
+    clients, failed = frozenset([script.digest, own.digest]), frozenset("a")
+    facts = Facts(clients, has_host=True, terms=script, is_served=True, failed_environments=failed)
+    me = OwnState(Role.CONNECTED_PROGRAM, own, has_entry=True, environment="b")
+    assert (decide(facts, me) is Step.SUCCEED) == takes_over
 
 
 def test_archive_without_the_stores_claim_is_no_reason_to_take_over(tmp_path):

@@ -15,6 +15,7 @@ from trimaran.api import messages as pb
 from trimaran_host.shared.differences import differences
 from trimaran_host.shared.plan import make_plan
 from trimaran_host.shared.terms import Terms
+from trimaran_settings.protections import LIMITS
 
 QUOTA = 2 << 20
 VALUE = os.urandom(100_000)
@@ -82,6 +83,6 @@ def test_warnings_and_advice_reach_the_program_and_etcd_clients_get_the_exact_te
 def test_setting_that_keeps_history_or_an_alarm_differs_from_any_host_without_it(tmp_path, name, value, spelling):
     terms, unset = make_plan(tmp_path, {name: value}).terms, Terms(trimaran.__version__, {})
     assert differences(terms, unset, [name])
-    assert differences(unset, terms)
+    assert bool(differences(unset, terms)) == (name not in LIMITS)  # an omitted limit stays as it is
     assert not differences(terms, make_plan(tmp_path, {name: spelling}).terms, [name])
     assert differences(terms, unset._replace(is_server=True), [name])

@@ -7,7 +7,7 @@ from tests.system.mutations.inject import Mutation, mutated
 from trimaran_host.shared.decision import Role, Step
 
 DECISION, LOOP = "trimaran_host.shared.decision:", "trimaran_host.shared.participant:Participant."
-STANDING = "trimaran_host.shared.terms:Terms.standing"
+STANDING, GAINS = "trimaran_host.shared.terms:Terms.standing", "trimaran_host.shared.terms:Terms.gains"
 RELOAD, ADDITION, COMMAND = ("plain", "limit"), ("plain", "audit"), ("plain", "command")
 
 
@@ -72,7 +72,7 @@ BUGS = {
         "two hosts",
     ),
     "a successor replaces a starting host": (
-        (DECISION + "_successor", "me.is_pausing or store is StoreState.STARTING", "me.is_pausing"),
+        (DECISION + "_successor", "if store is StoreState.STARTING", "if False"),
         ADDITION,
         "two hosts|without the terms",
     ),
@@ -97,14 +97,14 @@ BUGS = {
         ADDITION,
         "a protection is removed",
     ),
-    "an addition waits": ((STANDING, "if adds and", "if not adds and"), ADDITION, "an addition is delayed"),
+    "an addition waits": ((STANDING, "if self.gains(", "if not self.gains("), ADDITION, "an addition is delayed"),
     "an optional observer counts as an addition": (
-        ("trimaran_host.shared.terms:Terms.adds", "running.protections()", "running.protections(waived)"),
+        (GAINS, "omitted(own, running.protections(),", "omitted(own, running.protections(waived),"),
         ("optional", "optional and limit"),
         "a change does not wait",
     ),
     "a change counts as an addition": (
-        (STANDING, "adds and keeps_protections and keeps_all", "True"),
+        (STANDING, "self.gains(running, waived) and not self.lacks(running, waived)", "True"),
         ("audit", "moved audit"),
         "a change does not wait",
     ),

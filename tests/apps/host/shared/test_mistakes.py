@@ -38,14 +38,13 @@ def test_next_host_has_the_settings_from_when_the_store_was_opened(tmp_path, mon
 
 
 def test_next_host_finds_relative_paths_after_the_working_directory_is_deleted(tmp_path, monkeypatch):
-    policy = '[roles.all]\nembedded = true\nusers = ["task:backup"]\nadmin = true\n'
+    policy = "[roles.all]\nembedded = true\nadmin = true\n"
     (tmp_path / "policy.toml").write_text(policy + 'allow = [{prefix = "", access = "readwrite"}]')
     (release := tmp_path / "release").mkdir()
     monkeypatch.chdir(release)
     folder = f"..{tmp_path}"  # inside tmp_path, even if it is resolved from the root directory
     (meant := (release / folder).resolve()).mkdir(parents=True)
-    outputs = {"backup_url": f"{folder}/backup", "audit_log": f"{folder}/audit", "log_outputs": f"stderr,{folder}/log"}
-    outputs["listen_client_urls"] = f"unix://{folder}/socket"
+    outputs = {"log_outputs": f"stderr,{folder}/log", "listen_client_urls": f"unix://{folder}/socket"}
     options = {"authorizer.policy": {"file": "../policy.toml"}}
     with open_store_blocking("../data", authorization="policy", plugin_options=options, **outputs) as store:
         monkeypatch.chdir(tmp_path)
@@ -54,7 +53,7 @@ def test_next_host_finds_relative_paths_after_the_working_directory_is_deleted(t
         store.put("k", b"v")
         assert not (tmp_path / "socket").exists()
         assert (meant / "socket").is_socket()
-    assert set(os.listdir(meant)) >= {"backup", "audit", "log"}
+    assert (meant / "log").exists()
     assert set(os.listdir(tmp_path)).isdisjoint(os.listdir(meant))
 
 

@@ -238,7 +238,7 @@ def test_process_of_the_last_release_can_start_a_host_after_an_upgrade_in_place(
     [
         ("storage wal_dir order.postgresql.dsn wrappers wrapper.encrypted.key_file tasks.backup.key_file", True),
         ("authorization authorizer.policy.file client_cert_auth trusted_ca_file auth.oidc.issuer name", True),
-        ("tasks admission observers quota_backend_bytes listen_client_urls auth_token_ttl storage.lmdb.x", False),
+        ("tasks admission observers max_txn_ops listen_client_urls auth_token_ttl storage.lmdb.x", False),
     ],
 )
 def test_only_storage_encryption_and_access_control_are_unsafe(names, is_unsafe):

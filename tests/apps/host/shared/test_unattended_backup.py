@@ -1,5 +1,7 @@
 """The host's log goes unread, and not every process passes the backup's settings."""
 
+import shutil
+
 import pytest
 
 from tests.apps.host.shared.hosts import hosts, until
@@ -9,7 +11,9 @@ from trimaran import open_node_blocking, open_store_blocking
 
 @pytest.mark.long
 def test_failing_backup_is_logged_by_the_application(tmp_path, caplog):
-    open_store_blocking(tmp_path / "data").close()  # a new store would be refused
+    (tmp_path / "file/backup").mkdir(parents=True)
+    open_store_blocking(tmp_path / "data", backup_url=str(tmp_path / "file/backup")).close()  # a new URL must work
+    shutil.rmtree(tmp_path / "file")
     (tmp_path / "file").touch()
     with open_store_blocking(tmp_path / "data", backup_url=str(tmp_path / "file/backup")):
         until(lambda: "backup_failed" in caplog.text)

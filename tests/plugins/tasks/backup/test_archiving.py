@@ -41,7 +41,8 @@ from trimaran_support.times import format_time
 
 @pytest.fixture
 def url(tmp_path):
-    return tmp_path / "back ups" / "of m1"
+    (path := tmp_path / "back ups" / "of m1").mkdir(parents=True)
+    return path
 
 
 def test_restore_gives_the_keys_hash_leases_users_and_times_of_a_point(tmp_path, url):

@@ -109,7 +109,7 @@ def test_new_cluster_beside_a_backup_is_refused_and_starts_with_another_url(tmp_
         refused = wait_for("a refusal", lambda: [name for name, each in processes.items() if each.poll()], 60)
         for name in cluster.names if state == "new" else refused:
             assert cluster.wait_exit(name, 60) == 1
-            assert "has a backup: restore it with `trimaran cluster restore`" in cluster.members[name].log_text
+            assert "has written it, restore it with `trimaran cluster restore`" in cluster.members[name].log_text
         cluster.kill(*cluster.names)
         assert not [name for name, each in cluster.members.items() if "bootstrapped" in each.log_text]
         assert contents(url) == before

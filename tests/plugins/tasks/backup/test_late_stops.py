@@ -178,11 +178,11 @@ def test_status_marks_the_current_folder(tmp_path):
 
 
 def restore_latest():
-    cli("snapshot", "restore", "backup", "--data-dir", "laptop")
+    cli("snapshot", "restore", "backup", "--data-dir", "laptop", "--adopt")
 
 
 def restore_earlier():
-    cli("snapshot", "restore", "backup", "--data-dir", "laptop", "--to-rev", 2)
+    cli("snapshot", "restore", "backup", "--data-dir", "laptop", "--to-rev", 2, "--adopt")
 
 
 def be_a_standby():

@@ -99,7 +99,7 @@ def _restored_after_a_crash(tmp_path, quick_archive):
     run("production")
     for note in tmp_path.glob("backup/closed-*"):
         note.unlink()
-    cli("snapshot", "restore", "backup", "--data-dir", "restored")
+    cli("snapshot", "restore", "backup", "--data-dir", "restored", "--adopt")
 
 
 @pytest.mark.usefixtures("_restored_after_a_crash")
@@ -115,7 +115,7 @@ def test_short_run_after_a_restore_by_hand_waits_to_become_current(tmp_path, mon
     assert run("next") == 11
 
 
-@pytest.mark.parametrize("flags", [(), ("--if-needed",)])
+@pytest.mark.parametrize("flags", [("--adopt",), ("--if-needed",)])
 def test_wait_for_silence_ends_at_the_owners_heartbeat(monkeypatch, caplog, flags):
     with cut_off(monkeypatch) as connected, node("production", backup_interval="1h") as production:
         until(lambda: (catalog := newest_catalog("backup")) and catalog.is_complete and catalog.head)

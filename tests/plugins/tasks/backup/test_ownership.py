@@ -126,6 +126,7 @@ def test_interrupted_swap_is_finished_by_any_start(tmp_path, monkeypatch):
     run("0")
     for moves in range(1, 12, 2):
         shutil.copytree("0", name := str(moves))
+        cli("backup", "adopt", name)
         runs, left = run(f"other {moves}"), [False] + [True] * moves
         with monkeypatch.context() as patched:
             patched.setattr(swapping, "_move", fail_at_last)
@@ -208,11 +209,12 @@ def test_worker_does_not_join_a_script_in_an_outdated_directory():
 def test_worker_does_not_join_an_empty_store_whose_host_has_not_reached_an_archive(tmp_path, monkeypatch):
     run("first")
     monkeypatch.setattr(restore_check, "LIMIT_S", 1.0)
+    (tmp_path / "file/backup").mkdir(parents=True)
     node("second", backup_url="file/backup", backup_restore=False).close()
     (tmp_path / "second" / tenure.FILE).unlink()
     shutil.rmtree("file")
     (tmp_path / "file").touch()
-    with open_store_blocking("second", backup_url="file/backup"):
+    with open_store_blocking("second", backup_url=tmp_path / "file/backup"):
         with pytest.raises(trimaran.StoreConflictError, match="cannot be compared"):
             open_store_blocking("second", **AUTO)
         assert read_tenure(tmp_path / "second") is None
@@ -257,7 +259,7 @@ def test_folder_that_is_restored_by_hand_becomes_current(tmp_path):
     run("first"), run("second"), run_unrelated("job")
     with node("job", backup_restore=False) as job:
         job.put("runs", b"10")
-    cli("snapshot", "restore", *tmp_path.glob("backup/003-*"), "--data-dir", "chosen")
+    cli("snapshot", "restore", *tmp_path.glob("backup/003-*"), "--data-dir", "chosen", "--adopt")
     assert [run("chosen", backup_restore=False), run("next")] == [11, 12]
 
 
@@ -533,6 +535,7 @@ def test_store_without_backup_restore_looks_often_once_it_has_left_its_folder(mo
 def test_forced_copy_of_the_owners_directory_is_behind_until_it_has_claimed_a_new_folder(tmp_path, monkeypatch):
     run("data")
     shutil.copytree("data", "copy")
+    cli("backup", "adopt", "copy")
     run("data"), run("data")
     assert [currency_of(tmp_path / name, "backup") for name in ("data", "copy")] == [Currency.CURRENT, Currency.BEHIND]
     for note in tmp_path.glob("backup/closed-*"):

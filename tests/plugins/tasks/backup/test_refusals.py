@@ -19,6 +19,7 @@ from trimaran_backup.directory import Directory
 from trimaran_backup.errors import ArchiveError
 from trimaran_backup.files import read_note, write_note
 from trimaran_backup.options import BackupOptions
+from trimaran_backup.starting import BackupStart
 from trimaran_backup.urls import open_destination
 
 pytestmark = pytest.mark.usefixtures("quick_archive")
@@ -75,8 +76,8 @@ def test_member_with_data_starts_without_the_directory_and_never_creates_it(capl
         assert archived("backup").tip.revision == revision
 
 
-def test_lone_store_without_backup_restore_creates_the_directory():
-    assert [run("data", backup_url="new/backup", **MANUAL), run("next", backup_url="new/backup")] == [1, 2]
+def test_lone_store_without_backup_restore_creates_a_directory_beside_itself():
+    assert [run("data", backup_url="new", **MANUAL), run("next", backup_url="new")] == [1, 2]
 
 
 @pytest.mark.parametrize("prefix", ["${ENV}/", "$ENV/", "$env", "app-$ENV/", "$(ENV)/", "{{ env }}/", "%ENV%/"])
@@ -98,7 +99,7 @@ def test_variable_in_the_url_is_refused_but_such_an_archive_can_be_restored():
 
 def test_no_store_is_created_beside_a_snapshot():
     run("first")
-    with refused(ConfigError, "has a backup: pass backup_restore.*choose another backup_url"):
+    with refused(ConfigError, "has a backup.*choose another backup_url.*pass backup_restore"):
         run("data", **MANUAL)
     assert [run("data"), run("new", backup_url="another", **MANUAL)] == [2, 1]
 
@@ -107,7 +108,7 @@ def test_refused_member_of_a_new_cluster_still_counts_as_empty():
     run("first")
     member = {"initial_cluster": "default=unix://a:1,b=unix://b:1", **MANUAL, **PEERS}
     for _ in range(2):
-        with refused(ConfigError, "has a backup: restore it with `trimaran cluster restore`", unchanged="backup"):
+        with refused(ConfigError, "has a backup.*restore it with `trimaran cluster restore`", unchanged="backup"):
             node("data", **member)
     with refused(ConfigError, "mkdir -p .*/missing"):
         node("data", backup_url="missing", **member)
@@ -117,7 +118,7 @@ def test_directory_of_a_refused_member_takes_a_restore():
     run("first")
     with pytest.raises(ConfigError, match="has a backup"):
         node("data", initial_cluster="default=unix://a:1,b=unix://b:1", **MANUAL, **PEERS)
-    cli("snapshot", "restore", "backup", "--data-dir", "data")
+    cli("snapshot", "restore", "backup", "--data-dir", "data", "--adopt")
     assert run("data", **MANUAL) == 2
 
 
@@ -162,6 +163,7 @@ def test_store_does_not_start_without_its_backup_until_that_is_forgotten():
 def test_older_copy_is_refused():
     run("data", **MANUAL)
     shutil.copytree("data", "copy")
+    cli("backup", "adopt", "copy")  # like a cloned disk, it now counts as the original
     shutil.copytree("data", "kept")
     run("data", **MANUAL)
     with refused(ConfigError, "is an older copy.*pass backup_restore.*another backup_url"):
@@ -185,6 +187,7 @@ def _killed_store(quick_archive, monkeypatch):
                 store.increment("runs")
                 archived("backup")
                 subprocess.run(["cp", "-r", "data", name], check=True)  # closing its files here would release locks
+                cli("backup", "adopt", name)  # like a cloned disk, it now counts as the original
     monkeypatch.setattr(ownership, "SILENCE_S", 0.2)
 
 
@@ -206,6 +209,7 @@ def test_store_that_a_person_has_put_behind_its_backup_starts(method):
         cli("salvage", "copy", "chosen")
     else:
         cli("snapshot", "restore", "backup", "--to-rev", 2, "--data-dir", "chosen")
+    cli("backup", "adopt", "chosen")
     assert [run("chosen", **MANUAL), run("chosen", **MANUAL)] == [2, 3]
 
 
@@ -228,6 +232,7 @@ def assert_backup_of_copy_fails_after_an_outage(monkeypatch, caplog):
 def test_older_copy_that_starts_during_an_outage_never_takes_over_the_backup(monkeypatch, caplog):
     run("data", **MANUAL)
     shutil.copytree("data", "copy")
+    cli("backup", "adopt", "copy")
     run("data", **MANUAL)
     assert_backup_of_copy_fails_after_an_outage(monkeypatch, caplog)
     with refused(ConfigError, "is an older copy"):
@@ -244,6 +249,13 @@ def test_copy_of_a_killed_store_never_takes_over_the_backup_even_once_it_has_mor
     assert [run("killed", **MANUAL), run("next")] == [3, 4]
 
 
+@pytest.fixture
+def _new_url_may_be_unreachable(monkeypatch):
+    """Release 0.9 starts a store whose new backup cannot be reached, and its directory is then in this state."""
+    monkeypatch.setattr(BackupStart, "_is_new_url", False)
+
+
+@pytest.mark.usefixtures("_new_url_may_be_unreachable")
 def test_copy_from_before_the_first_backup_never_takes_over_the_backup(monkeypatch, caplog):
     open_node_blocking(data_dir="data").close()
     shutil.copytree("data", "copy")
@@ -268,6 +280,7 @@ def test_directory_that_an_automatic_restore_has_continued_is_refused():
     assert run("old") == 3
 
 
+@pytest.mark.usefixtures("_new_url_may_be_unreachable")
 def test_store_that_began_without_a_backup_is_compared_once_the_archive_responds(monkeypatch):
     run("real")
     open_node_blocking(data_dir="empty").close()

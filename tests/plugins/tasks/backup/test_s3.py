@@ -8,7 +8,7 @@ from contextlib import closing
 import pytest
 import trio
 
-from tests.apps.cli.s3_server import BUCKET, environment, faulty_proxy, seaweedfs
+from tests.apps.cli.s3_server import BUCKET, faulty_proxy, serving_s3
 from tests.plugins.tasks.backup.live import (
     archived,
     archiving,
@@ -39,18 +39,12 @@ PART_BYTES = 5 * 1024 * 1024
 
 @pytest.fixture(scope="module", autouse=True)
 def s3(tmp_path_factory):
-    server = seaweedfs(tmp_path_factory.mktemp("s3"))
-    with pytest.MonkeyPatch.context() as patch:
-        for name in [name for name in os.environ if name.startswith("AWS_")]:
-            patch.delenv(name)
-        for name, value in {**environment(server.url), "AWS_MAX_ATTEMPTS": "1"}.items():
-            patch.setenv(name, value)
+    with (
+        serving_s3(tmp_path_factory.mktemp("s3"), AWS_MAX_ATTEMPTS="1") as server,
+        pytest.MonkeyPatch.context() as patch,
+    ):
         patch.setattr(s3_destination, "PART_BYTES", PART_BYTES)
-        server.start()
-        try:
-            yield server
-        finally:
-            server.kill()
+        yield server
 
 
 @pytest.fixture

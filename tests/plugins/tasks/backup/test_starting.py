@@ -35,7 +35,7 @@ def settings(tmp_path, monkeypatch):
     monkeypatch.setattr(standby, "POLL_S", 0.05)
     monkeypatch.chdir(tmp_path)
     (tmp_path / "backup").mkdir()
-    return {"data_dir": "box/data", "backup_url": "backup", "backup_restore": True}
+    return {"data_dir": "box/data", "backup_url": str(tmp_path / "backup"), "backup_restore": True}
 
 
 @pytest.fixture
@@ -378,7 +378,7 @@ def test_restore_lists_its_folder_once(settings, monkeypatch):
 
 def test_backup_continues_after_the_link_to_it_is_deleted(settings, tmp_path):
     (tmp_path / "link").symlink_to("backup")
-    with open_node_blocking(**settings | {"backup_url": "link"}) as node:
+    with open_node_blocking(**settings | {"backup_url": tmp_path / "link"}) as node:
         (tmp_path / "link").unlink()
         node.increment("runs")
     shutil.rmtree("box")
