@@ -82,7 +82,11 @@ GROUPS: Final = {
     ),
     "Back up and move data": (
         Command("snapshot", "Save, inspect and restore trimaran or etcd snapshots.", "trimaran_cli.snapshot:snapshot"),
-        Command("backup", "Show what a continuous backup can restore.", "trimaran_cli.backup:backup"),
+        Command(
+            "backup",
+            "Show what a continuous backup can restore, or give it to a restored store.",
+            "trimaran_cli.backup:backup",
+        ),
         Command(
             "salvage",
             "Rescue the data of a damaged member from SOURCE into the new directory TARGET.",

@@ -67,6 +67,8 @@ INSIDERS = {
     "trimaran_host.counters": "must act in the very step in which the store commits",
     "trimaran_host.rollback": "reads the member's versions, which a policy may hide from the program",
     "trimaran_host.shared.restore_check": "reads whether the member is alone",
+    "trimaran_host.starting.copies": "reads whether the member is alone",
+    "trimaran_settings.limits": "compares a quota with the default",
     "trimaran_host.starting.sequence": "records which observers are required, and reads whether the member is alone",
     "trimaran_snapshot.etcd_database": _FORMATS,
     "trimaran_snapshot.etcd_deadlines": _FORMATS,
@@ -95,7 +97,7 @@ LIBRARIES = {
     "trimaran_etcd": {"trimaran_h2"},
     "trimaran_encrypted": {"trimaran_cipher"},
     "trimaran_backup": {"trimaran_cipher"},
-    "trimaran_django": {"trimaran_client"},
+    "trimaran_django": {"trimaran_client", "trimaran_host", "trimaran_settings"},
     "trimaran_host": {
         "trimaran_backup", "trimaran_client", "trimaran_etcd", "trimaran_server", "trimaran_settings", "trimaran_tools",
     },
@@ -177,6 +179,7 @@ def test_client_takes_clocks_and_randomness_from_its_system() -> None:
     """Otherwise a simulated run would not repeat. The simulator runs no thread, and reverts without a spool."""
     exempt = ("trimaran_client.system", "trimaran_client.blocking", "trimaran_client.undo.spool")
     exempt += ("trimaran_host.shared.head_start",)  # only for the blocking client
+    exempt += ("trimaran_host.shared.foreign_folder",)  # a simulated directory has one owner
     found = [
         (path, name) for each in IN_PROGRAMS for path, name in imported(each) if not is_below(module_of(path), exempt)
     ]

@@ -153,4 +153,4 @@ def test_offline_commands_accept_the_scheme_of_a_transport_in_a_file():
     write("all.toml", 'transports = "lan.py"\ndata-dir = "{name}"\n[members.m1]\npeer-urls = "lan://127.0.0.1:1"')
     cli("snapshot", "restore", "saved.db", "--config-file", "all.toml", "--name", "m1")
     flags = ["--transports", "lan.py", "--initial-advertise-peer-urls", "lan://127.0.0.1:1", "-w", "json"]
-    assert json.loads(cli("salvage", "data", "salvaged", *flags))
+    assert json.loads(cli("salvage", "data", "salvaged", *flags).splitlines()[0])

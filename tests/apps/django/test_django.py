@@ -214,8 +214,9 @@ def test_tests_get_the_checks_of_a_file_and_need_none_of_its_secrets(project, fi
     )
     (project / "settings.py").write_text(f"{SETTINGS}\nTRIMARAN = {{{files}}}")
     program = """
-        import django, trimaran, unittest
+        import django, logging, trimaran, unittest
         django.setup()
+        logging.disable()  # the rejection is logged too
         from trimaran_django import store
         from trimaran_django.testing import Runner
         Runner().setup_test_environment()

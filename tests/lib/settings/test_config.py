@@ -346,7 +346,7 @@ def test_repeated_yaml_key_gets_a_warning_unless_it_overrides_a_merge(tmp_path: 
     path = file(tmp_path, text + "<<: {snapshot-count: 5}\nsnapshot-count: 6\n", "e.yml")
     resolved = resolve({"config_file": path})
     assert resolved.config.name == "b"
-    assert resolved.warnings == (
+    assert resolved.doubtful == (
         f"{path}:2: name is also set on line 1: remove one of them",
         f"{path}:5: auto-tls is also set on line 4: remove one of them",
     )

@@ -209,7 +209,7 @@ def test_restored_member_takes_its_identity_from_the_flags(saved: Saved, disk: P
         async with open_node(settings(disk / "new", name="m1", **identity), log=QUIET) as node:
             listed = await call(node, "/etcdserverpb.Cluster/MemberList", MemberListRequest())
             assert [(m.ID, m.name, list(m.peerURLs)) for m in listed.answer.members] == [(own, "m1", [url])]
-            assert listed.answer.header.cluster_id == int(result.output.split()[-1], 16) != cluster_id([own])
+            assert listed.answer.header.cluster_id == int(result.stdout.split()[-1], 16) != cluster_id([own])
         async with open_node(settings(disk / "new"), log=QUIET) as node:
             assert node.member.id == own, "as in etcd, the flags of a later start do not change it"
 
@@ -246,7 +246,16 @@ def test_existing_directory_is_filled_and_not_replaced(
         assert result.exit_code == 0, result.output
         assert real.stat().st_ino == before
         assert (disk / "link").is_symlink()
-        assert sorted(os.listdir(real)) == [".keep", "format", "lock", "log", "member", "nacl.key", "state.db"]
+        assert sorted(os.listdir(real)) == [
+            ".keep",
+            "format",
+            "lock",
+            "log",
+            "member",
+            "nacl.key",
+            "state.db",
+            "trimaran.owned",
+        ]
         assert (real / "nacl.key").read_text() == "secret"
         checked = CliRunner().invoke(main, ["check", "."])
         assert checked.exit_code == 0, checked.output
@@ -330,6 +339,7 @@ def test_failure_in_the_last_step_of_a_restore_is_reported(
     if call_failing == "rename":
         monkeypatch.setattr("trimaran_tools.new_directory.os.rename", fail)
         monkeypatch.setattr(restore_module, "_fill", _no_fill)
+        monkeypatch.setattr(restore_module, "mark_restored", lambda _made: None)
     else:
         (disk / ".new.incomplete-restore").touch()  # or its sync would be the one that fails
         monkeypatch.setattr("trimaran_tools.new_directory.fsync_dir", fail)

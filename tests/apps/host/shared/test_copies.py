@@ -275,6 +275,7 @@ def test_adoption_outlasts_a_failed_listing(monkeypatch):
     cli("backup", "adopt", "restored")
     with monkeypatch.context() as outage:
         outage.setattr("trimaran_backup.starting.listing", Mock(side_effect=ArchiveError("down")))
+        outage.setattr("trimaran_backup.starting.BackupStart._is_new_url", False)  # as if it began after that check
         assert "cannot be listed: down" in refusal("restored", backup_url="backup")
     put("restored", "b", backup_url="backup")
     assert current_keys() == ["a", "b"]

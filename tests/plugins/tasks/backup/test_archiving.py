@@ -266,7 +266,17 @@ def test_deleted_file_is_reported_and_followed_by_a_full_snapshot(tmp_path, url,
     assert "are missing" in logged(caplog, "backup_gap")[0]
 
 
-def test_deleted_archive_is_recreated(tmp_path, url):
+def test_missing_folder_that_may_be_on_another_disk_is_not_recreated(tmp_path, url):
+    with archiving(tmp_path / "data", url) as node:
+        archived(url)
+        url.rename(tmp_path / "moved")
+        node.put("k", b"v")
+        wait_for("a failure", lambda: metrics(node)["failures_total"])
+    assert not url.exists()
+
+
+def test_deleted_archive_beside_the_store_is_recreated(tmp_path):
+    url = tmp_path / "backup"
     with archiving(tmp_path / "data", url) as node:
         node.put("k", b"v")
         archived(url)
@@ -291,6 +301,7 @@ def test_cluster_with_the_same_id_and_another_history_gets_its_own_folder(tmp_pa
         first = observed(node)
     if method == "restore":
         cli("snapshot", "restore", url, "--to-rev", 2, "--data-dir", other)
+    cli("backup", "adopt", other)
     with open_node_blocking(data_dir=other) as node:
         for _ in range(20):  # beyond the end of the archive
             node.put("k", b"second")
@@ -424,7 +435,7 @@ def test_policy_that_hides_keys_denies_the_log_too(tmp_path, url, caplog):
     with archiving(tmp_path / "data", url, authorization="policy", policy_file=str(policy)) as node:
         wait_for("a denial", lambda: metrics(node)["failures_total"])
     assert errors.PermissionDenied.text in logged(caplog, "task_failed")[0]
-    assert not url.exists()
+    assert not list(url.iterdir())
 
 
 @pytest.mark.parametrize(
