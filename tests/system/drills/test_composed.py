@@ -25,7 +25,8 @@ import itertools, os, sys
 from trimaran_cli import main
 count, last = itertools.count(1), int(sys.argv.pop(1))
 def die(event, args):
-    if event == "os.rename" and "/prod/" in str(args[1]) and ".restoring" not in str(args[1]) and next(count) == last:
+    is_change = event in ("os.rename", "os.link")  # a new file is linked into place
+    if is_change and "/prod/" in str(args[1]) and ".restoring" not in str(args[1]) and next(count) == last:
         os._exit(99)
 sys.addaudithook(die)
 main()
