@@ -29,6 +29,7 @@ from trimaran.errors import PermissionDenied
 from trimaran.recipes import BlockingWorkQueue, QueueEmpty
 from trimaran.state.version import VERSIONS
 from trimaran_backup.tenure import read_tenure
+from trimaran_settings.record import read_record
 
 pytestmark = pytest.mark.long
 
@@ -282,9 +283,10 @@ def test_store_with_a_saved_index_opens_with_its_history(folder):
 
 
 @for_each_release(limited_store.SAMPLE)
-def test_store_still_requires_its_quota_and_its_retention(folder):
-    with pytest.raises(trimaran.ConfigError, match="has had quota_backend_bytes, auto_compaction_retention,"):
-        trimaran.open_node_blocking(data_dir=folder)
+def test_store_keeps_its_quota_and_its_history(folder):
+    with trimaran.open_node_blocking(data_dir=folder) as node:
+        assert node.maintenance.status().db_size_quota_bytes == limited_store.LIMITS["quota_backend_bytes"]
+    assert read_record(folder).limits.retention >= 3600  # its length was not recorded
     with trimaran.open_node_blocking(data_dir=folder, **limited_store.LIMITS) as node:
         assert node.get("k").value == b"v"
 
