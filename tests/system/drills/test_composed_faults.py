@@ -109,7 +109,7 @@ def test_application_continues_after_a_recovery_and_the_later_writes_can_be_read
             (b"v", None)
         ] * 3
         before = files(prod / "m2/wal/set-aside") | files(prod / "m2/data/set-aside")
-        copy, serve = recovery_steps("Read a copy of a member")[0].replace("-ID", "-*").split("&&")
+        copy, serve = recovery_steps("Read a copy of a member")[0].replace("-ID", "-*").rsplit("&&", 1)
         serve = serve.replace("12379", str(port + 6)).replace("12380", str(port + 7))
         read = f". prod/client/env; ETCDCTL_ENDPOINTS=https://127.0.0.1:{port + 6} trimaran get late"
         shell(tmp_path, copy)
