@@ -90,6 +90,7 @@ def test_shop_moves_to_postgresql_and_survives_a_killed_member(shop, postgres):
     check_output(TO_POSTGRESQL, shop.run(TO_POSTGRESQL))
     shop.run("mkdir other && cp member.toml other")
     variables = variables_of(ON_POSTGRESQL)
+    variables["BACKUP_URL"] = str(shop.folder / variables["BACKUP_URL"])  # it is not beside the second machine's store
     with shop.serving("--workers=1", **variables) as first:
         ready(first)  # so that its member leads
         with shop.serving("--workers=1", **variables | {"STORE": "other/member.toml"}) as second:
