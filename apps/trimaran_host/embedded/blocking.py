@@ -14,7 +14,7 @@ from trimaran.hooks.loader import Plugins
 from trimaran.hooks.log import Logger
 from trimaran_client.backend import CallOptions
 from trimaran_client.blocking.client import OpenClient
-from trimaran_client.blocking.routes import RecordsFailures
+from trimaran_client.blocking.routes import OnCallingThread
 from trimaran_client.blocking.waiting import call_in
 from trimaran_client.client import Client
 from trimaran_client.durations import seconds
@@ -35,7 +35,7 @@ from trimaran_host.embedded.trio_node import EmbeddedNode, NodeSettings, open_no
 T = TypeVar("T")
 
 
-class ThreadBackend(PostedBackend, RecordsFailures):
+class ThreadBackend(PostedBackend, OnCallingThread):
     """Makes unary calls to the node from another thread. It blocks, so its coroutines never wait for a loop."""
 
     def __init__(
@@ -69,12 +69,12 @@ class ThreadBackend(PostedBackend, RecordsFailures):
         call = self.start(path, request, done.release)
         try:
             if not done.acquire(timeout=patience_s):
-                raise self._failed(self._inner.calls.timed_out())
+                raise self.recorded(self._inner.calls.timed_out())
         except BaseException:
             self._posted.cancel(call)
             raise
         if isinstance(call.error, ApiError):
-            self._failed(call.error)
+            self.recorded(call.error)
         return call.result()
 
     async def stream(self, *call: object, **options: object) -> NoReturn:

@@ -10,7 +10,7 @@ followers.py       adapters that open at their first use in each process
 acquisitions.py    adapters for methods that acquire or release
 routes.py          which thread runs a call
 pool.py            connections on which a calling thread does its own I/O
-direct.py          unary calls over those
+direct.py          the route over those
 direct_locks.py    locks and jobs on the calling thread
 calling.py         calls of any RPC
 watching.py        scans, watches and leases

@@ -29,7 +29,7 @@ from trimaran_client.blocking.handles import BlockingPeriodicJob
 from trimaran_client.blocking.lock import BlockingLock
 from trimaran_client.blocking.operating import BlockingAuth, BlockingCluster, BlockingMaintenance
 from trimaran_client.blocking.queues import BlockingPriorityQueue, BlockingQueue, BlockingWorkQueue
-from trimaran_client.blocking.routes import Route, route_of, until
+from trimaran_client.blocking.routes import RunsOn, thread_for, until
 from trimaran_client.blocking.sessions import BlockingClaim, BlockingElection, BlockingSession
 from trimaran_client.blocking.typed import BlockingCodecView
 from trimaran_client.blocking.undoing import BlockingHistory, BlockingRevert
@@ -54,7 +54,8 @@ T = TypeVar("T")
 V = TypeVar("V")
 
 # Looking them up in their class would slow down a cached read.
-_CALLING_THREAD, _CLIENT_THREAD = Route.CALLING_THREAD, Route.CLIENT_THREAD
+_CALLING_THREAD = RunsOn.CALLING_THREAD
+_CLIENT_THREAD = RunsOn.CLIENT_THREAD
 
 
 class BlockingClient(Adapter[Client]):
@@ -81,10 +82,10 @@ class BlockingClient(Adapter[Client]):
         self, method: Callable[Concatenate[Client, P], Coroutine[Any, Any, T]], *args: P.args, **kwargs: P.kwargs
     ) -> T:
         here = self.binding.current().here
-        route = route_of(kwargs) if kwargs else _CALLING_THREAD
-        if here is None or may_be_lost() or route is _CLIENT_THREAD:
+        thread = thread_for(kwargs) if kwargs else _CALLING_THREAD
+        if here is None or may_be_lost() or thread is _CLIENT_THREAD:
             return super().run(method, *args, **kwargs)
-        if route is _CALLING_THREAD:
+        if thread is _CALLING_THREAD:
             return complete_here(method(here, *args, **kwargs))
         began = monotonic()
         try:

@@ -37,7 +37,7 @@ def _open(channel: Channel) -> ThreadConnection:
     return ThreadConnection(sock, channel.endpoint, channel.settings)
 
 
-class _Route(NamedTuple):
+class _Server(NamedTuple):
     """The server that the client uses. `file` is its socket, so that another server at that path gets no calls."""
 
     channel: Channel
@@ -54,8 +54,8 @@ class Pool:
     """The connections of one client. The client's thread tells it when they can be used."""
 
     def __init__(self) -> None:
-        #: The route is replaced whenever the channel changes, which closes its connections.
-        self.route: _Route | None = None
+        #: It is replaced whenever the channel changes, which closes its connections.
+        self.server: _Server | None = None
         self._may_connect_at = -inf
         self.is_closed = False
         self._sockets: set[weakref.ref[SharedSocket]] = set()
@@ -64,32 +64,32 @@ class Pool:
         """In the client's thread."""
 
         def update() -> None:
-            channel, old, self.route = balancer.sole_channel, self.route, None
+            channel, old, self.server = balancer.sole_channel, self.server, None
             if old is not None:
                 old.idle.clear()
             if not balancer.endpoints:  # the client is closing, and may wait for a host that waits for its connections
                 self.close()
             elif channel is not None and channel.socket_file is not None and not channel.endpoint.secure:
-                self.route = _Route(channel, [], channel.socket_file)
+                self.server = _Server(channel, [], channel.socket_file)
 
         balancer.on_change = update
         update()
 
     def close(self) -> None:
         """Wakes the threads that wait for a response."""
-        self.is_closed, self.route = True, None
+        self.is_closed, self.server = True, None
         for reference in self._sockets.copy():
             if (each := reference()) is not None:
                 each.end()
 
     def call(self, path: str, request: bytes, metadata: Metadata, ends_at: float) -> bytes | ApiError | None:
         """None if there is no connection for it."""
-        if (route := self.route) is None:
+        if (server := self.server) is None:
             return None
         try:
-            connection = route.idle.pop()
+            connection = server.idle.pop()
         except IndexError:
-            if (new := self._connect(route, ends_at)) is None:
+            if (new := self._connect(server, ends_at)) is None:
                 return None
             connection = new
         try:
@@ -98,16 +98,16 @@ class Pool:
             connection.socket.end()  # now, because the traceback refers to it
             raise
         if connection.is_reusable:
-            route.idle.append(connection)
+            server.idle.append(connection)
         return outcome
 
-    def _connect(self, route: _Route, ends_at: float) -> ThreadConnection | None:
+    def _connect(self, server: _Server, ends_at: float) -> ThreadConnection | None:
         if len(self._sockets) >= CONNECTIONS_MAX or monotonic() < self._may_connect_at:
             return None
         try:
-            connection = _open(route.channel)
+            connection = _open(server.channel)
             self._sockets.add(weakref.ref(connection.socket, self._sockets.discard))
-            is_usable = route.has_same_socket() and not self.is_closed
+            is_usable = server.has_same_socket() and not self.is_closed
         except OSError as error:
             raise_if_from_handler(error)
         else:

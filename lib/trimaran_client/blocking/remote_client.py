@@ -12,7 +12,7 @@ from typing import ParamSpec, cast
 from trimaran_client.blocking.adapters import run_on_thread
 from trimaran_client.blocking.binding import Binding
 from trimaran_client.blocking.client import OpenClient
-from trimaran_client.blocking.direct import DirectBackend
+from trimaran_client.blocking.direct import OwnSocket
 from trimaran_client.blocking.pool import Pool
 from trimaran_client.blocking.waiting import call_in
 from trimaran_client.client import Client
@@ -61,12 +61,14 @@ def open_in_thread(opening: connect) -> BlockingRemoteClient:
 
 def _bind(opening: connect) -> Binding[Client]:
     portal: Portal[RemoteClient] = Portal(lambda: opening, "client")
-    client, pool = portal.open(), Pool()
+    client = portal.open()
+    pool = Pool()
     backend = cast(RemoteBackend, client.backend)
     portal.post(partial(pool.follow, backend.caller.balancer))
     portal.closed.on_done(pool.close)
-    is_local = any(parse_endpoint(url).path for url in client.endpoints)
-    here = Client(DirectBackend(portal, backend, pool)) if is_local else None
+    here = None
+    if any(parse_endpoint(url).path for url in client.endpoints):  # a Unix socket
+        here = Client(backend.by(OwnSocket(portal, backend.caller, pool)))
     return Binding(portal, client, lambda: _bind(opening.for_child()), here)
 
 

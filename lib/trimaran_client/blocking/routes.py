@@ -16,52 +16,64 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from enum import Enum, auto
-from typing import Any, Final, cast
+from typing import Final, Self, TypeVar, cast
 
 from trimaran.api.errors import ApiError
 from trimaran_client.backend import Backend
 from trimaran_client.namespace import NamespaceBackend
+from trimaran_client.remote.backend import RemoteBackend
+
+T = TypeVar("T")
 
 
-class Route(Enum):
+class RunsOn(Enum):
     CALLING_THREAD = auto()
     #: The call moves to the client's thread if it raises NeedsLoop, before it has had any effect.
     CALLING_THREAD_FIRST = auto()
     CLIENT_THREAD = auto()
 
 
-#: A call takes the route of the first of these keyword arguments that is not None, and otherwise CALLING_THREAD.
-#: Inside a `cancel_on_loss` block, it always takes CLIENT_THREAD, where it can be cancelled.
+#: A call runs on the thread of the first of these keyword arguments that is not None, and otherwise on CALLING_THREAD.
+#: Inside a `cancel_on_loss` block, it always runs on CLIENT_THREAD, where it can be cancelled.
 BY_ARGUMENT: Final = {
-    "at": Route.CLIENT_THREAD,  # several requests share one deadline
-    "ttl_s": Route.CALLING_THREAD_FIRST,  # etcd needs a lease, and its clean-up
+    "at": RunsOn.CLIENT_THREAD,  # several requests share one deadline
+    "ttl_s": RunsOn.CALLING_THREAD_FIRST,  # etcd needs a lease, and its clean-up
 }
 
 
-def route_of(arguments: Mapping[str, object]) -> Route:
-    for name, route in BY_ARGUMENT.items():
+def thread_for(arguments: Mapping[str, object]) -> RunsOn:
+    for name, thread in BY_ARGUMENT.items():
         if arguments.get(name) is not None:
-            return route
-    return Route.CALLING_THREAD
+            return thread
+    return RunsOn.CALLING_THREAD
 
 
-def until(here: Any, ends_at: float, failures: list[ApiError] | None = None) -> Backend:
-    """Give a backend of the calling thread a deadline. The calls of a signal handler would inherit CALL_DEADLINE.
+class OnCallingThread:
+    """A route or a backend that blocks the calling thread."""
 
-    `failures` gets the errors of its requests, which tells them from those that a signal handler raises.
-    """
-    if type(here) is NamespaceBackend:
-        return here.over(until(here.inner, ends_at, failures))
-    (limited := here.until(ends_at)).failures = failures
-    return cast(Backend, limited)
-
-
-class RecordsFailures:
-    """A backend of the calling thread; see `until`."""
-
+    #: Gets the errors of its requests, which tells them from those that a signal handler raises.
     failures: list[ApiError] | None = None
 
-    def _failed(self, error: ApiError) -> ApiError:
+    def until(self, ends_at: float) -> Self:
+        """A copy whose calls end at that time."""
+        raise NotImplementedError
+
+    def recorded(self, error: ApiError) -> ApiError:
         if self.failures is not None:
             self.failures.append(error)
         return error
+
+
+def until(here: Backend, ends_at: float, failures: list[ApiError] | None = None) -> Backend:
+    """Give a backend of the calling thread a deadline. The calls of a signal handler would inherit CALL_DEADLINE."""
+    if type(here) is NamespaceBackend:
+        return here.over(until(here.inner, ends_at, failures))
+    if type(here) is RemoteBackend:
+        return here.by(_limited(here.route, ends_at, failures))
+    return _limited(here, ends_at, failures)
+
+
+def _limited(carrier: T, ends_at: float, failures: list[ApiError] | None) -> T:
+    limited = cast(OnCallingThread, carrier).until(ends_at)
+    limited.failures = failures
+    return cast(T, limited)

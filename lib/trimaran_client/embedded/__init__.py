@@ -7,6 +7,7 @@ watch.py       a watch
 hold.py        carries the renewals of leases
 deadlines.py   ends calls at their deadline
 tracing.py     a call's stages inside the node
+encoding.py    encodes the calls of the next two
 backend.py     the backend, which calls the node directly
 posted.py      calls from other threads
 """

@@ -9,31 +9,25 @@ Everything runs in the node's trio thread; calls.py tracks the running calls.
 from __future__ import annotations
 
 from collections.abc import Coroutine, Mapping
-from functools import partial
 from types import MappingProxyType
 from typing import Any, Final, TypeVar
 
 from trimaran.api.call import Method
 from trimaran.api.errors import ApiError
 from trimaran.runtime.interface import Node
-from trimaran_client import wire
 from trimaran_client.backend import LEASE_KEEP_ALIVE, Backend, CallOptions, Stage
 from trimaran_client.detached import DetachedCalls
 from trimaran_client.embedded.calls import EmbeddedCalls
 from trimaran_client.embedded.deadlines import bounded
+from trimaran_client.embedded.encoding import NodeBackend, check_endpoint
 from trimaran_client.embedded.hold import EmbeddedRenewals, renew_once
 from trimaran_client.embedded.responses import EmbeddedResponses
 from trimaran_client.embedded.task_calls import NO_METADATA, LocalStreamCall
 from trimaran_client.embedded.tracing import followed
 from trimaran_client.embedded.watch import EmbeddedWatch, open_watch
-from trimaran_client.expiring_rpc import (
-    ExpiringPut,
-    ExpiringResult,
-    send_expiring,
-)
 from trimaran_client.renewals import RenewedLease
-from trimaran_client.requests import Op, Put, WatchFrom
-from trimaran_client.values import KeyValue, LeaseGrant, OpResult
+from trimaran_client.requests import WatchFrom
+from trimaran_client.values import LeaseGrant
 
 T = TypeVar("T")
 
@@ -41,7 +35,7 @@ T = TypeVar("T")
 _LEADER_METADATA: Final[Mapping[str, str]] = MappingProxyType({"hasleader": "true"})
 
 
-class EmbeddedBackend(Backend):
+class EmbeddedBackend(NodeBackend):
     """The backend for a node in this process; trimaran_client.backend.Backend describes the methods.
 
     A call that is cancelled before it starts has no effect; later, a write continues and may take effect.
@@ -91,7 +85,7 @@ class EmbeddedBackend(Backend):
     # -- any call
 
     async def call(self, path: str, request: bytes, *, endpoint: str | None = None) -> bytes:
-        _check_endpoint(endpoint)
+        check_endpoint(endpoint)
         if path == LEASE_KEEP_ALIVE:
             return await renew_once(self.calls, request, self.metadata)
         self.unary_method(path)
@@ -107,7 +101,7 @@ class EmbeddedBackend(Backend):
         return method
 
     async def stream(self, path: str, request: bytes, *, endpoint: str | None = None) -> EmbeddedResponses:
-        _check_endpoint(endpoint)
+        check_endpoint(endpoint)
         method = self.calls.method(path)
         if method.client_streaming or not method.server_streaming:
             raise ValueError(f"{path} is not a server-streaming RPC: use `call`, or the watch and lease methods")
@@ -117,22 +111,11 @@ class EmbeddedBackend(Backend):
         method.start(call, request)
         return EmbeddedResponses(self.calls, call)
 
-    # -- reads
+    def unary(self, path: str, request: bytes) -> Coroutine[Any, Any, bytes]:
+        return self.calls.unary(path, request, self.metadata)
 
-    async def get(self, key: bytes) -> KeyValue | None:
-        """Read one key. Every 64th read is a checkpoint, so a loop of reads can be cancelled and lets others run."""
-        return wire.first_key_value(await self.calls.unary(wire.RANGE, wire.get_request(key), self.metadata))
-
-    # -- operations
-
-    async def do(self, op: Op, *, endpoint: str | None = None) -> OpResult:
-        _check_endpoint(endpoint)
-        path, body = wire.encode(op)
-        send = self.calls.write if isinstance(op, Put) else self.calls.unary
-        return wire.decode(op, await send(path, body, self.metadata))
-
-    async def put_expiring(self, request: ExpiringPut) -> ExpiringResult:
-        return await send_expiring(partial(self.calls.write, metadata=self.metadata), request)
+    def write(self, path: str, request: bytes) -> Coroutine[Any, Any, bytes]:
+        return self.calls.write(path, request, self.metadata)
 
     # -- watches
 
@@ -146,11 +129,3 @@ class EmbeddedBackend(Backend):
         self.calls.check_open()
         self.calls.renewals = self.calls.renewals or EmbeddedRenewals(self.calls)
         return self.calls.renewals.hold(grant)
-
-
-def _check_endpoint(endpoint: str | None) -> None:
-    if endpoint is not None:
-        raise ValueError(
-            f"endpoint={endpoint!r}: an embedded node has no endpoints; omit it, or "
-            "use trimaran.connect for another member"
-        )

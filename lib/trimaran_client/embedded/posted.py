@@ -20,16 +20,11 @@ from trimaran_client.closed import ClientClosed
 from trimaran_client.detached import DetachedCalls
 from trimaran_client.embedded.backend import EmbeddedBackend
 from trimaran_client.embedded.calls import EmbeddedCalls
+from trimaran_client.embedded.encoding import NodeBackend
 from trimaran_client.embedded.task_calls import LocalUnaryCall
-from trimaran_client.expiring_rpc import (
-    ExpiringPut,
-    ExpiringResult,
-    send_expiring,
-)
-from trimaran_client.requests import Op
 from trimaran_client.threads.mailbox import Mailbox
 from trimaran_client.threads.portal import Portal
-from trimaran_client.values import KeyValue, OpResult
+from trimaran_client.values import KeyValue
 
 T = TypeVar("T")
 
@@ -121,7 +116,7 @@ class PostedCalls:
                     call.abandon(error)
 
 
-class PostedBackend(Backend):
+class PostedBackend(NodeBackend):
     """Calls from another thread. Subclasses define how that thread waits.
 
     `tasks` is the backend for calls that need a task in the node's thread.
@@ -163,11 +158,4 @@ class PostedBackend(Backend):
     async def get(self, key: bytes) -> KeyValue | None:
         if (found := self._posted.read_directly(key)) is not None:
             return wire.key_value(pb.KeyValue.FromString(found)) if found else None
-        return wire.first_key_value(await self.call(wire.RANGE, wire.get_request(key)))
-
-    async def put_expiring(self, request: ExpiringPut) -> ExpiringResult:
-        return await send_expiring(self.call, request)
-
-    async def do(self, op: Op, *, endpoint: str | None = None) -> OpResult:
-        path, request = wire.encode(op)
-        return wire.decode(op, await self.call(path, request, endpoint=endpoint))
+        return await super().get(key)

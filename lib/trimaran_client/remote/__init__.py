@@ -22,12 +22,13 @@ thread_connection.py  a connection on which the calling thread does its own I/O
 thread_dialling.py    opens one, if that works immediately
 first_attempt.py      the calls of a short command over those
 cluster_check.py      notices endpoints of different clusters
-caller.py             tries endpoints in turn, within the timeout
+route.py              the interface that carries a request's bytes
+caller.py             the event loop's route: tries endpoints in turn, within the timeout
 continuity.py         notices that the store was restored or replaced
 persistent_stream.py  a stream that is reopened whenever it breaks
 watches.py            all watches over one stream, resumed after a reconnect
 renewals.py           the streams that carry the renewals of leases
 reopening.py          the connections of a forked child
-backend.py            implements trimaran_client.backend.Backend with these
+backend.py            the meaning of a call, on any route: encoding, the read cache and continuity
 connecting.py         `connect`
 """

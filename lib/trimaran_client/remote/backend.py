@@ -1,34 +1,40 @@
-"""The backend for remote endpoints (trimaran_client.backend.Backend): encodes values, sends them, decodes results."""
+"""The backend for remote endpoints (trimaran_client.backend.Backend).
+
+Whatever depends on the meaning of a call is here, once: encoding, the read cache, and the check for a replaced store. The
+bytes go by a route (route.py).
+"""
 
 from __future__ import annotations
 
-from typing import cast
+from contextlib import suppress
+from typing import Final, cast
 
 import anyio
-import anyio.lowlevel
 
+from trimaran.api import messages as pb
 from trimaran_client import wire
 from trimaran_client.backend import LEASE_KEEP_ALIVE, Backend, CallOptions, ResponseStream
+from trimaran_client.closed import ClientClosed
 from trimaran_client.detached import DetachedCalls
-from trimaran_client.expiring_rpc import (
-    ExpiringPut,
-    ExpiringResult,
-    send_expiring,
-)
+from trimaran_client.expiring_rpc import ExpiringPut, ExpiringResult, send_expiring, send_expiring_without_loop
 from trimaran_client.forking import Process
 from trimaran_client.remote.caller import RemoteCaller
 from trimaran_client.remote.channel import Channel, ChannelStream, Metadata
 from trimaran_client.remote.renewals import renew_once
 from trimaran_client.remote.reopening import Reopening
+from trimaran_client.remote.route import Route
 from trimaran_client.remote.watches import RemoteWatch, Watches
 from trimaran_client.renewals import Renewals, RenewedLease
 from trimaran_client.requests import Get, KeyLike, Op, WatchFrom, encode_key, is_linearizable, reads_only
 from trimaran_client.timeouts import limit_s
 from trimaran_client.values import KeyValue, LeaseGrant, OpResult
 
+#: Never an ancestor: without a Reopening, the route refuses the calls of a forked child.
+_NO_OWNER: Final = Process()
+
 
 class RemoteBackend(Backend):
-    """One view of a client's connections. `options` apply to all calls made through it."""
+    """One view of a client's connections. `options` and `route` apply to all calls made through it."""
 
     def __init__(
         self,
@@ -37,10 +43,12 @@ class RemoteBackend(Backend):
         renewals: Renewals,
         options: CallOptions,
         reopening: Reopening | None = None,
+        route: Route | None = None,
     ) -> None:
         self.reopening = reopening
-        self._owner = reopening.owner if reopening else Process()
+        self._owner = reopening.owner if reopening else _NO_OWNER
         self.caller = caller
+        self.route: Route = route or caller
         self._watches = watches
         self._renewals = renewals
         self.options = options
@@ -61,7 +69,7 @@ class RemoteBackend(Backend):
     def generation(self) -> int:
         if self._owner.is_ancestor and self.reopening:
             return self.reopening.generation
-        return self._watches.continuity.generation
+        return self._watches.continuity.seen.generation
 
     @property
     def call_timeout_s(self) -> float | None:
@@ -75,7 +83,11 @@ class RemoteBackend(Backend):
         return self.caller.detached_calls
 
     def using(self, options: CallOptions) -> RemoteBackend:
-        return RemoteBackend(self.caller, self._watches, self._renewals, options, self.reopening)
+        return RemoteBackend(self.caller, self._watches, self._renewals, options, self.reopening, self.route)
+
+    def by(self, route: Route) -> RemoteBackend:
+        """The same backend for a calling thread, which has its own route."""
+        return RemoteBackend(self.caller, self._watches, self._renewals, self.options, None, route)
 
     async def _in_child(self) -> RemoteBackend:
         assert self.reopening is not None
@@ -90,8 +102,8 @@ class RemoteBackend(Backend):
         if self._owner.is_ancestor:
             return await (await self._in_child()).call(path, request, endpoint=endpoint)
         if path == LEASE_KEEP_ALIVE:
-            return await renew_once(self.caller, request, self.options, endpoint)
-        return await self.caller.unary(path, request, self.options, endpoint=endpoint)
+            return await self.route.in_loop(renew_once, self.caller, request, self.options, endpoint)
+        return await self.route.unary(path, request, self.options, endpoint=endpoint)
 
     async def stream(self, path: str, request: bytes, *, endpoint: str | None = None) -> ResponseStream:
         """Start a server-streaming call. Retries only until the first response: then the caller has part of it."""
@@ -114,41 +126,54 @@ class RemoteBackend(Backend):
         if self._owner.is_ancestor:
             return await (await self._in_child()).get(key)
         cache = self.caller.cache
-        if not isinstance(found := cache.look_up(key) if cache else 0, int):
-            self.caller.check()
-            await anyio.lowlevel.checkpoint()
-            return found[1]
-        bound = self._watches.continuity.revision
-        response = await self.caller.unary(wire.RANGE, wire.get_request(key), self.options)
-        await self._note(response, bound, key)
+        cached = cache.look_up(key) if cache else 0
+        if not isinstance(cached, int):
+            await self.route.checkpoint()
+            return cached[1]
+        seen = self._watches.continuity.seen
+        bound = seen.revision
+        response = await self.route.unary(wire.RANGE, wire.get_request(key), self.options, read_only=True)
+        header = wire.header(response)
+        if not seen.continues(header, bound):
+            await self.route.in_loop(self._examine, header, bound, key)
         kv = wire.first_key_value(response)
         if cache:
-            cache.keep(key, found, kv)
+            cache.keep(key, cached, kv)
         return kv
 
     async def put_expiring(self, request: ExpiringPut) -> ExpiringResult:
-        return await send_expiring(self.call, request)
+        if self.route.is_in_loop:
+            return await send_expiring(self.call, request)
+        return await send_expiring_without_loop(self.call, request)
 
     async def do(self, op: Op, *, endpoint: str | None = None) -> OpResult:
         if self._owner.is_ancestor:
             return await (await self._in_child()).do(op, endpoint=endpoint)
         path, body = wire.encode(op)
-        bytes_max = op.response_bytes_max if isinstance(op, Get) else 0
-        bound = self._watches.continuity.revision
-        response = await self.caller.unary(
-            path, body, self.options, read_only=reads_only(op), endpoint=endpoint, response_bytes_max=bytes_max
+        read_only = reads_only(op)
+        # A proxy may have cached any other read before a restore, so its header says nothing about the present.
+        if isinstance(op, Get):
+            is_current, key_read, bytes_max = is_linearizable(op), op.key, op.response_bytes_max
+        else:
+            is_current, key_read, bytes_max = not read_only, None, 0
+        seen = self._watches.continuity.seen
+        bound = seen.revision
+        response = await self.route.unary(
+            path, body, self.options, read_only=read_only, endpoint=endpoint, response_bytes_max=bytes_max
         )
-        # A given endpoint may belong to any cluster, and a proxy may have cached other reads before a restore.
-        if endpoint is None and (is_linearizable(op) if isinstance(op, Get) else not reads_only(op)):
-            await self._note(response, bound, op.key if isinstance(op, Get) else None)
+        if is_current and endpoint is None:  # a given endpoint may belong to any cluster
+            header = wire.header(response)
+            if not seen.continues(header, bound):
+                with suppress(ClientClosed):  # a closed loop refuses the call as if the write had not been applied
+                    await self.route.in_loop(self._examine, header, bound, key_read)
         return wire.decode(op, response)
 
-    async def _note(self, response: bytes, bound: int, key_read: KeyLike | None) -> None:
-        """Check a response for signs that the store was replaced.
+    async def _examine(self, header: pb.ResponseHeader, bound: int, key_read: KeyLike | None) -> None:
+        """Decide whether a suspicious header means that the store was replaced.
 
         etcd's leasing proxy repeats an old header for a single key, so a range read must confirm a lower revision.
         """
-        continuity, header = self._watches.continuity, wire.header(response)
+        continuity = self._watches.continuity
         if continuity.is_foreign(header):
             await self._check_endpoints(was_written=key_read is None)
         if header.revision < bound and key_read is not None:

@@ -5,11 +5,12 @@ Owns the retry loop: the next endpoint, the token, what may be retried (retrying
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from math import inf
-from typing import Generic, Protocol, TypeAlias, TypeVar
+from typing import Any, Generic, Protocol, TypeAlias, TypeVar
 
 import anyio
+import anyio.lowlevel
 
 from trimaran.api import errors
 from trimaran.api import messages as pb
@@ -81,6 +82,8 @@ class RemoteCaller:
     `login_timeout_s` limits the login of a call that has no time limit itself, such as a snapshot.
     """
 
+    is_in_loop = True
+
     def __init__(
         self,
         endpoints: Iterable[ServerEndpoint],
@@ -144,7 +147,14 @@ class RemoteCaller:
         found = (*self._metadata, *self.tokens.metadata(is_login=is_login))
         return (*found, HAS_LEADER) if require_leader else found
 
-    # -- calls
+    # -- calls; the first three implement route.Route
+
+    async def checkpoint(self) -> None:
+        self.check()
+        await anyio.lowlevel.checkpoint()
+
+    async def in_loop(self, call: Callable[..., Coroutine[Any, Any, T]], *args: Any) -> T:
+        return await call(*args)
 
     async def unary(
         self,

@@ -195,7 +195,7 @@ class Watches:
     def __init__(self, caller: RemoteCaller) -> None:
         self._caller = caller
         self.continuity = Continuity(self._on_replaced)
-        caller.cluster_check.own_id = lambda: self.continuity.cluster_id
+        caller.cluster_check.own_id = lambda: self.continuity.seen.cluster_id
         #: The highest revision seen before the stream was opened; 0 once its member has been checked against that.
         self._expected_revision = 0
         self._stream = PersistentStream(caller, _PATH, self, ((POSITIONS_FIELD, "true"),))
@@ -292,7 +292,7 @@ class Watches:
         return bool(self._all)
 
     def on_open(self) -> None:
-        self._expected_revision = self.continuity.revision
+        self._expected_revision = self.continuity.seen.revision
         self._to_begin.clear()
         self._asked.clear()
         self._in_turn = False

@@ -395,4 +395,4 @@ def test_only_a_replacement_is_reported_and_only_once(cluster_id, revision, boun
     continuity.note(pb.ResponseHeader(cluster_id=1, revision=9))
     for _ in range(2):
         continuity.note(pb.ResponseHeader(cluster_id=cluster_id, revision=revision), bound)
-    assert continuity.generation == len(reported) == replacements
+    assert continuity.seen.generation == len(reported) == replacements

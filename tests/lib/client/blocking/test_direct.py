@@ -25,13 +25,13 @@ def directory(tmp_path_factory):
 
 
 def pool_of(client):
-    return client.binding.here.backend._pool
+    return client.binding.here.backend.route._pool
 
 
 @contextmanager
 def connected(directory, **options):
     with trimaran.connect_blocking(str(directory), **options) as client:
-        until(lambda: client.get("missing") or ((route := pool_of(client).route) and route.idle))
+        until(lambda: client.get("missing") or ((route := pool_of(client).server) and route.idle))
         yield client
 
 
@@ -48,7 +48,7 @@ def paused(directory):
 
 def test_newer_socket_with_the_same_inode_is_not_used(directory):
     with connected(directory) as client:
-        route = pool_of(client).route
+        route = pool_of(client).server
         route.idle.clear()
         os.utime(route.channel.endpoint.path, ns=(0, route.file.st_mtime_ns + 10**9))
         assert client.get("missing") is None
@@ -63,9 +63,9 @@ def test_socket_that_appears_just_after_the_check_of_a_dial_is_not_used(director
     add = Visits.add
     monkeypatch.setattr(Visits, "add", add_and_replace_socket)
     with trimaran.connect_blocking(str(directory)) as client:
-        until(lambda: pool_of(client).route)
+        until(lambda: pool_of(client).server)
         assert client.get("missing") is None
-        assert not pool_of(client).route.idle
+        assert not pool_of(client).server.idle
 
 
 def test_calls_of_any_size_and_their_errors_need_no_task(directory, monkeypatch):
@@ -78,7 +78,7 @@ def test_calls_of_any_size_and_their_errors_need_no_task(directory, monkeypatch)
         assert view.increment("n") == 1
         with pytest.raises(errors.LeaseNotFound):
             view.put("k", b"", lease=1)
-        assert len(pool_of(client).route.idle) == 1
+        assert len(pool_of(client).server.idle) == 1
 
 
 def test_more_threads_than_connections_lose_no_increment(directory):
@@ -108,7 +108,7 @@ def test_silent_server_fails_a_write_that_has_no_timeout(directory):
 def test_closing_wakes_a_waiting_thread(directory):
     with connected(directory, timeout_s=None, keepalive_interval_s=3600) as client, paused(directory):
         waiting = in_thread(client.put, "k", b"")
-        until(lambda: not pool_of(client).route.idle)
+        until(lambda: not pool_of(client).server.idle)
         client.close()
         assert isinstance(waiting.exception(SOON_S), trimaran.client.ClientClosed)
 
@@ -159,7 +159,7 @@ def test_response_that_arrives_during_a_slow_signal_handler_counts(directory, mo
         return []
 
     with connected(directory) as client:
-        [connection] = pool_of(client).route.idle
+        [connection] = pool_of(client).server.idle
         real, connection._poll = connection._poll, SimpleNamespace(poll=poll_with_handler)
         assert client.put("k", b"").revision
 

@@ -97,7 +97,7 @@ def test_request_without_a_response_is_completed_and_has_no_late_effect(client, 
         late.append(request)
         if is_applied:
             await backend.do(request)
-        raise backend._failed(errors.ConnectionLost("unix://member", "reset"))
+        raise getattr(backend, "route", backend).recorded(errors.ConnectionLost("unix://member", "reset"))
 
     numbers, late = count(), []
     monkeypatch.setattr(type(client.binding.here.backend), "txn", txn)
