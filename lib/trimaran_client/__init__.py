@@ -35,7 +35,7 @@ tasks.py               the background tasks of an object
 timeouts.py            the deadline of a call
 in_progress.py         the jobs and runs that a stop waits for
 holders.py             the locks in use, which a close waits for
-workers.py             stops background work before its client closes
+closing.py             what a client has running, and the stages of its close
 detached.py            interrupted calls, and clean-ups
 threads/               runs a client in a thread of its own
 

@@ -34,7 +34,7 @@ from trimaran_client.values import (
 )
 
 if TYPE_CHECKING:
-    from trimaran_client.detached import DetachedCalls
+    from trimaran_client.closing import Lives
 
 T = TypeVar("T")
 
@@ -185,8 +185,8 @@ class Backend(Protocol):
         return ""
 
     @property
-    def detached_calls(self) -> DetachedCalls | None:
-        """The interrupted calls that closing waits for; None if it waits for none."""
+    def lives(self) -> Lives | None:
+        """What closing the client waits for; None if it waits for nothing."""
         return None
 
     async def staged(self, call: Coroutine[Any, Any, T], stages: list[Stage]) -> T:
@@ -294,8 +294,8 @@ class View(Backend):
         return self.inner.find_outage()
 
     @property
-    def detached_calls(self) -> DetachedCalls | None:
-        return self.inner.detached_calls
+    def lives(self) -> Lives | None:
+        return self.inner.lives
 
     def using(self, options: CallOptions) -> Backend:
         return self.over(self.inner.using(options))

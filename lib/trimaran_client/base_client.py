@@ -18,9 +18,9 @@ from trimaran.api.errors import EmptyKey
 from trimaran.api.keyrange import KeyRange
 from trimaran_client.auth import Auth
 from trimaran_client.backend import Backend
+from trimaran_client.closing import lives_of
 from trimaran_client.cluster import Cluster
 from trimaran_client.counting import Counters
-from trimaran_client.detached import begin_closing
 from trimaran_client.durations import whole_seconds
 from trimaran_client.expiring import ExpiringPuts, checked_ttl
 from trimaran_client.expiring_rpc import ExpiringPut
@@ -87,7 +87,7 @@ class BaseClient(Named):
             raise RuntimeError(
                 "aclose() is not supported here: this client closes with its `async with` block or its parent client"
             )
-        begin_closing(self.backend, task_identity())
+        lives_of(self.backend).begin_closing(task_identity())
         await self.closing()
 
     @property

@@ -22,19 +22,26 @@ from collections.abc import Awaitable, Callable, Hashable, Iterator
 from contextlib import closing, contextmanager, suppress
 from contextvars import ContextVar, copy_context
 from math import inf
-from typing import Any, Final, Generic, Protocol, TypeVar
+from typing import Final, Generic, Protocol, TypeVar
 
 import anyio
 import anyio.lowlevel
 
 from trimaran.api.errors import ApiError, Canceled
-from trimaran_client import timeouts
-from trimaran_client.closed import ClientClosed, running_loop
-from trimaran_client.forking import Process
+from trimaran_client.closed import ClientClosed
+from trimaran_client.closing import Awaited, HasLives, life_of
 from trimaran_client.log_relay import LOG
-from trimaran_client.tasks import spawn, wait_uninterrupted
-from trimaran_client.timeouts import CLEAN_UP_S, GRACE_S, TIMEOUT_S, TIMER_SLACK_S, ending_at, limit_s, no_response
-from trimaran_client.workers import Workers
+from trimaran_client.tasks import spawn
+from trimaran_client.timeouts import (
+    CLEAN_UP_S,
+    GRACE_S,
+    TIMEOUT_S,
+    TIMER_SLACK_S,
+    HasTimeout,
+    ending_at,
+    limit_s,
+    no_response,
+)
 
 T = TypeVar("T")
 
@@ -95,68 +102,11 @@ def cleaning_up() -> Iterator[None]:
         DETACHMENT.reset(token)
 
 
-class _Awaited:
-    """Something that a closing client waits for, and cancels once its time is up."""
-
-    def __init__(self, calls: DetachedCalls) -> None:
-        self.ended = anyio.Event()
-        self.scope = anyio.CancelScope(deadline=calls.closing_at.get(running_loop(), inf))
-
-    def stop_at(self, ends_at: float) -> None:
-        self.scope.deadline = min(self.scope.deadline, ends_at)
-
-
-class DetachedCalls:
-    """The detached tasks of one client. An embedded node's can be in several event loops."""
-
-    def __init__(self) -> None:
-        #: The tasks and the blocks of `delaying_close`, each with its process and loop.
-        self.running: dict[_Awaited, tuple[Process, object]] = {}
-        #: The tasks whose caller has stopped waiting for them. While there is one, no interrupted caller waits.
-        self.overdue: set[_Task[Any]] = set()
-        #: By loop and subject.
-        self.by_subject: dict[Hashable, list[_Task[Any]]] = {}
-        #: For each loop in which the client is closing: when its tasks are cancelled, including those that start meanwhile.
-        self.closing_at: dict[object, float] = {}
-        self.workers = Workers()
-
-    async def finish(self, *, wait: bool) -> None:
-        """End the workers and tasks of this loop. A cancellation of the caller does not shorten the tasks' time."""
-        with self.workers.closing():
-            try:
-                await self.workers.finish(wait=wait)
-            finally:
-                await self._finish_tasks(wait=wait)
-
-    async def _finish_tasks(self, *, wait: bool) -> None:
-        if not self._own():
-            return
-        ends_at = self.closing_at[running_loop()] = anyio.current_time() + (CLEAN_UP_S if wait else 0)
-        for task in self._own():
-            task.stop_at(ends_at)
-        try:
-            await wait_uninterrupted(lambda: [task.ended for task in self._own()])
-        finally:
-            self.closing_at.pop(running_loop(), None)
-
-    def _own(self) -> list[_Awaited]:
-        """A forked child inherits its parent's entries, and one of its threads may reuse the ID of their loop's."""
-        here = Process.current, running_loop()
-        return [task for task, place in self.running.copy().items() if place == here]
-
-
-class Owner(timeouts.HasTimeout, Protocol):
+class Owner(HasTimeout, HasLives, Protocol):
     """The part of a Backend that this module needs."""
 
-    @property
-    def detached_calls(self) -> DetachedCalls | None: ...
 
-
-def workers_of(backend: Owner) -> Workers:
-    return calls.workers if (calls := backend.detached_calls) else Workers()
-
-
-class _Task(_Awaited, Detachment, Generic[T]):
+class _Task(Awaited, Detachment, Generic[T]):
     """A detached call. Its states, in order: running, `responded`, taken or abandoned by its caller, `ended` after any undo."""
 
     _result: T
@@ -170,11 +120,11 @@ class _Task(_Awaited, Detachment, Generic[T]):
         *,
         is_clean_up: bool = False,
     ) -> None:
-        self._calls = backend.detached_calls or DetachedCalls()
-        super().__init__(self._calls)
+        self._life = life_of(backend)
+        super().__init__(self._life)
         self.responded = anyio.Event()
-        self._subject = subject and (running_loop(), subject)
-        self._earlier = list(self._calls.by_subject.get(self._subject, ()))
+        self._subject = subject
+        self._earlier = list(self._life.by_subject.get(self._subject, ()))
         self._is_clean_up = is_clean_up
         self._call = call
         self._undo = undo
@@ -182,9 +132,9 @@ class _Task(_Awaited, Detachment, Generic[T]):
         #: Stays if the task is cancelled.
         self._error: Exception | None = ClientClosed()
         spawn(self._run, copy_context(), lambda: self.stop_at(anyio.current_time() + CLEAN_UP_S))
-        self._calls.running[self] = Process.current, running_loop()
+        self._life.tasks[self] = None
         if subject:
-            self._calls.by_subject.setdefault(self._subject, []).append(self)
+            self._life.by_subject.setdefault(self._subject, []).append(self)
 
     def take(self) -> T:
         self._decided.set()
@@ -219,11 +169,11 @@ class _Task(_Awaited, Detachment, Generic[T]):
             raise
         if not self.responded.is_set():
             self.abandon()
-            self._calls.overdue.add(self)
+            self._life.overdue.add(self)
         return self.responded.is_set()
 
     async def _wait_briefly(self, event: anyio.Event, timeout_s: float) -> None:
-        if not self._calls.overdue:
+        if not self._life.overdue:
             now = anyio.current_time()
             with anyio.CancelScope(deadline=min(_grace_end(now), now + limit_s(timeout_s)), shield=True):
                 try:
@@ -231,7 +181,7 @@ class _Task(_Awaited, Detachment, Generic[T]):
                 finally:  # asyncio may cancel the task again
                     _note_grace(now)
         if not event.is_set():
-            self._calls.overdue.add(self)
+            self._life.overdue.add(self)
 
     async def _run(self) -> None:
         DETACHMENT.set(self)
@@ -266,12 +216,12 @@ class _Task(_Awaited, Detachment, Generic[T]):
             LOG.log(level, "a call has failed after its caller had left: %r", error)
 
     def close(self) -> None:
-        del self._calls.running[self]
-        self._calls.overdue.discard(self)
+        del self._life.tasks[self]
+        self._life.overdue.discard(self)
         if self._subject:
-            self._calls.by_subject[self._subject].remove(self)
-            if not self._calls.by_subject[self._subject]:
-                del self._calls.by_subject[self._subject]
+            self._life.by_subject[self._subject].remove(self)
+            if not self._life.by_subject[self._subject]:
+                del self._life.by_subject[self._subject]
         self.responded.set()
         self.ended.set()
         if self.scope.cancelled_caught:
@@ -298,35 +248,23 @@ def _is_unwinding() -> bool:
     return bool(task and task.cancelling()) and isinstance(sys.exception(), asyncio.CancelledError)
 
 
-def begin_closing(backend: Owner, closer: object) -> None:
-    """Record the thread or task that closes the client. Raises RuntimeError in one of its workers."""
-    if backend.detached_calls is not None:
-        backend.detached_calls.workers.check_not_inside()
-        backend.detached_calls.workers.closers.append(closer)
-
-
 @contextmanager
 def delaying_close(backend: Owner) -> Iterator[None]:
     """Have a closing client wait for the block as for a detached task, so that the block can still start a clean-up.
 
     Raises ClientClosed if the close stops waiting and cancels the block.
     """
-    calls = backend.detached_calls or DetachedCalls()
-    calls.running[block := _Awaited(calls)] = Process.current, running_loop()
+    life = life_of(backend)
+    block = Awaited(life)
+    life.tasks[block] = None
     try:
         with block.scope:
             yield
     finally:
-        del calls.running[block]
+        del life.tasks[block]
         block.ended.set()
     if block.scope.cancelled_caught:
         raise ClientClosed
-
-
-async def finish_detached(backend: Owner, *, wait: bool = True) -> None:
-    """End a client's workers and detached tasks before it closes. Shielded from cancellation."""
-    if backend.detached_calls is not None:
-        await backend.detached_calls.finish(wait=wait)
 
 
 async def detached(

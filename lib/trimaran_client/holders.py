@@ -12,12 +12,11 @@ import threading
 from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
-from typing import Final, NamedTuple, Protocol
+from typing import Final, Protocol
 
 import anyio
 
-from trimaran_client.closed import ClientClosed, running_loop
-from trimaran_client.forking import Process
+from trimaran_client.closed import ClientClosed
 from trimaran_client.in_progress import POLL_S
 from trimaran_client.tasks import task_identity
 
@@ -30,28 +29,22 @@ class Outlasted(BaseException):
 
 
 class Holding(Protocol):
-    """The part of a Claim that a closing client needs."""
+    """The part of a claim that a closing client needs."""
 
     async def _release_for_closer(self) -> None: ...
     def _keep(self) -> None: ...
     async def _stop_renewing(self) -> None: ...
 
 
-class _User(NamedTuple):
-    """The thread or task that has acquired a claim, and the process and event loop of its client."""
-
-    identity: object
-    place: tuple[Process, object]
-
-
 class Holders:
-    """The holders of one client. Closing applies to those in the caller's process and event loop."""
+    """The holders of one `Life` (closing.py)."""
 
     def __init__(self) -> None:
-        self._users: dict[Holding, _User] = {}
-        self._closed: set[tuple[Process, object]] = set()
-        #: The calls of `wait_lost`, and those of `take` that wait for a job.
-        self._waits: dict[anyio.CancelScope, tuple[Process, object]] = {}
+        #: The thread or task that has acquired each.
+        self._users: dict[Holding, object] = {}
+        self.is_closed = False
+        #: The calls of `wait_lost`, and those of `take` that wait for a job. An ordered set.
+        self._waits: dict[anyio.CancelScope, None] = {}
         self._kept: set[Holding] = set()
         self._after_kept: Callable[[], None] | None = None
         #: The leases of kept locks that this client has granted, and would otherwise have revoked.
@@ -59,14 +52,16 @@ class Holders:
 
     def add(self, holding: Holding) -> None:
         """Record it for the caller. A closing client raises ClientClosed, unless it is waiting for that caller anyway."""
-        user = _User(CALLING_THREAD.get() or task_identity(), _here())
-        if user.place in self._closed and user not in self._own(but=holding).values():
-            raise ClientClosed
+        user = CALLING_THREAD.get() or task_identity()
+        if self.is_closed:
+            awaited = [other for each, other in self._users.copy().items() if each is not holding]
+            if user not in awaited:
+                raise ClientClosed
         self._users[holding] = user
 
-    def add_for_this_thread(self, holding: Holding, loop: object) -> None:
+    def add_for_this_thread(self, holding: Holding) -> None:
         """Like `add`, outside the client's event loop. The caller must check afterwards that the client is not closing."""
-        self._users[holding] = _User(threading.current_thread(), (Process.current, loop))
+        self._users[holding] = threading.current_thread()
 
     def discard(self, holding: Holding) -> None:
         """Do not wait for it, because it is released, lost or orphaned."""
@@ -75,10 +70,10 @@ class Holders:
     @contextmanager
     def until_closing(self) -> Iterator[None]:
         """Interrupt the block with ClientClosed once the client waits for holders, who may be waiting in this block."""
-        if _here() in self._closed and self._own():
+        if self.is_closed and self._users:
             raise ClientClosed
         with anyio.CancelScope() as scope:
-            self._waits[scope] = _here()
+            self._waits[scope] = None
             try:
                 yield
             finally:
@@ -91,18 +86,18 @@ class Holders:
 
         Neither the caller nor `closers` can end theirs. Others may join `closers` during the wait, as a signal handler does.
         """
-        self._closed.add(_here())
-        if not self._own() or self._is_exiting(closers):
+        self.is_closed = True
+        if not self._users or self._is_exiting(closers):
             return
-        for scope, place in self._waits.copy().items():
-            if place == _here():
-                scope.cancel()
+        for scope in self._waits.copy():
+            scope.cancel()
         with anyio.CancelScope(shield=True):
             while self._others(closers) and anyio.current_time() < ends_at:  # noqa: ASYNC110  # threads send no event
                 await anyio.sleep(POLL_S)
-            for holding in self._own().keys() - self._others(closers):
+            for holding in self._users.copy().keys() - self._others(closers):
                 await holding._release_for_closer()
-            for holding in (kept := self._others(closers)):
+            kept = self._others(closers)
+            for holding in kept:
                 self._kept.add(holding)
                 holding._keep()
             for holding in kept:  # only now, because several may share a lease
@@ -112,15 +107,11 @@ class Holders:
         """Whether the interpreter's exit closes a blocking client. Only daemon threads are left, and those end with it."""
         threads = [threading.main_thread(), *closers]
         is_running = any(isinstance(each, threading.Thread) and each.is_alive() for each in threads)
-        return not is_running and all(isinstance(user.identity, threading.Thread) for user in self._own().values())
-
-    def _own(self, *, but: Holding | None = None) -> dict[Holding, _User]:
-        here = _here()
-        return {each: user for each, user in self._users.copy().items() if user.place == here and each is not but}
+        return not is_running and all(isinstance(user, threading.Thread) for user in self._users.copy().values())
 
     def _others(self, closers: Collection[object]) -> list[Holding]:
         waiting = [*closers, task_identity()]
-        return [holding for holding, user in self._own().items() if user.identity not in waiting]
+        return [holding for holding, user in self._users.copy().items() if user not in waiting]
 
     # -- after the close
 
@@ -140,7 +131,3 @@ class Holders:
         self._kept.discard(holding)
         if self._after_kept is not None and not self._kept:
             self._after_kept()
-
-
-def _here() -> tuple[Process, object]:
-    return Process.current, running_loop()

@@ -34,7 +34,7 @@ class Doer(NamedTuple):
 
 
 class Work(NamedTuple):
-    """A piece of work in progress. `owner` is its client's Workers, and `limit_s` how long a stop waits for it."""
+    """A piece of work in progress. `owner` is its client's Life, and `limit_s` how long a stop waits for it."""
 
     what: str
     doer: Doer

@@ -152,4 +152,4 @@ def unwrapped(backend: Backend, key: bytes) -> tuple[object, bytes]:
     while isinstance(backend, View):
         key = backend.prefix + key if isinstance(backend, NamespaceBackend) else key
         backend = backend.inner
-    return backend.detached_calls or backend, key
+    return backend.lives or backend, key

@@ -33,7 +33,7 @@ class Starter(Protocol):
 class Stage(IntEnum):
     """The order in which tasks stop if their loop ends before the client is closed."""
 
-    #: The task needs a working client to stop (workers.py).
+    #: The task needs a working client to stop (closing.py).
     FIRST = 0
     ORDINARY = 1
     #: Other tasks depend on it, as on a connection.

@@ -21,7 +21,7 @@ from trimaran.hooks.loader import Plugins
 from trimaran.hooks.log import Logger
 from trimaran_client.backend import Backend, CallOptions, LeaseHold, ResponseStream, Stage, WatchStream
 from trimaran_client.client import Client
-from trimaran_client.detached import finish_detached
+from trimaran_client.closing import life_of
 from trimaran_client.durations import seconds
 from trimaran_client.embedded.backend import EmbeddedBackend
 from trimaran_client.embedded.deadlines import bounded
@@ -283,7 +283,7 @@ async def _run_node(
         try:
             yield AsyncioNode(_backend(portal, node), node.client_urls, node._shown_name())
         finally:
-            await finish_detached(node.backend)
+            await life_of(node.backend).close()
     finally:
         closed, closing = anyio.Event(), asyncio.wrap_future(portal.close())
         closing.add_done_callback(lambda _: closed.set())

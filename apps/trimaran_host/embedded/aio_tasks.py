@@ -18,7 +18,7 @@ import trio
 
 from trimaran.hooks.tasks import Task, TaskFunction
 from trimaran_client.client import Client
-from trimaran_client.detached import finish_detached
+from trimaran_client.closing import life_of
 from trimaran_client.threads.portal import Portal, Runner
 
 #: How often to check whether the program has closed its loop, which would never report a task's end.
@@ -62,7 +62,7 @@ class _StandIn:
         try:
             await self.__wrapped__(client)
         finally:
-            await finish_detached(client.backend)
+            await life_of(client.backend).close()
 
 
 class _AsyncioRun:

@@ -16,7 +16,7 @@ from trimaran.hooks.loader import Plugins
 from trimaran.hooks.log import Logger
 from trimaran.node import Node, NodeConfig
 from trimaran_client.client import Client
-from trimaran_client.detached import finish_detached
+from trimaran_client.closing import life_of
 from trimaran_client.embedded.backend import EmbeddedBackend
 from trimaran_client.opening import Opening, OpeningBlock
 from trimaran_host.starting.program import run_node
@@ -80,7 +80,7 @@ async def _run_with_client(
             try:
                 yield client
             finally:
-                await finish_detached(client.backend, wait=is_running())
+                await life_of(client.backend).close(wait=is_running())
 
 
 @contextmanager

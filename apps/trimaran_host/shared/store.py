@@ -147,6 +147,6 @@ class _SharedStore(connect):
             await super().__aexit__()
         finally:
             if not self._reopening.owner.is_ancestor:
-                self._attachment.keep_locks(self._caller.detached_calls.workers.holders)
+                self._attachment.keep_locks(self._caller.lives.here().holders)
                 await self._attachment.leave()
                 self._attachment.notices.log_new()

@@ -8,9 +8,9 @@ import anyio
 
 from trimaran_client.background.terminating import Sigterm, catching_sigterm
 from trimaran_client.background.worker import BaseWorker
+from trimaran_client.closing import CURRENT_WORKER
 from trimaran_client.forking import Process
 from trimaran_client.timeouts import GRACE_S
-from trimaran_client.workers import CURRENT_WORKER
 
 _SIGNAL_POLL_S: Final = 0.1
 
@@ -59,4 +59,4 @@ class Handle:
             with anyio.move_on_after(_SIGNAL_POLL_S):
                 await worker.ended.wait()
         if sigterm.was_caught:
-            await worker.workers.stop_all()
+            await worker.life.stop_workers()

@@ -20,7 +20,7 @@ from trimaran.api.errors import ApiError, NoSpace, PermissionDenied
 from trimaran_client.backend import Backend
 from trimaran_client.background.calling import JobFunction
 from trimaran_client.closed import ClientClosed, running_loop
-from trimaran_client.detached import workers_of
+from trimaran_client.closing import CURRENT_WORKER, drain_limit_s, life_of
 from trimaran_client.in_progress import Doer, in_progress
 from trimaran_client.leasing import LeaseLost
 from trimaran_client.locks.claim import Claim
@@ -28,7 +28,6 @@ from trimaran_client.log_relay import LOG
 from trimaran_client.outage import RETRY_S, is_closed, is_outage
 from trimaran_client.tasks import Stage, spawn
 from trimaran_client.wall_clock import CLOCK_POLL_S
-from trimaran_client.workers import CURRENT_WORKER, drain_limit_s
 
 T = TypeVar("T")
 
@@ -52,9 +51,9 @@ class BaseWorker(ABC):
         self._is_stopping = False
         self._logged = ""
         self.ended = anyio.Event()
+        self.life = life_of(backend)
         spawn(self._work, Context(), self.interrupt, stage=Stage.FIRST)
-        self.workers = workers_of(backend)
-        self.workers.add(self)
+        self.life.workers[self] = None
 
     @abstractmethod
     async def _run_next(self) -> None:
@@ -87,7 +86,7 @@ class BaseWorker(ABC):
                 spawn(partial(self._turn, has_run := anyio.Event()), Context(), self.interrupt)
                 await has_run.wait()
         finally:
-            self.workers.discard(self)
+            del self.life.workers[self]
             self.ended.set()
 
     async def _turn(self, has_run: anyio.Event) -> None:

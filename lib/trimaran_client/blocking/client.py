@@ -36,9 +36,9 @@ from trimaran_client.blocking.undoing import BlockingHistory, BlockingRevert
 from trimaran_client.blocking.waiting import call_in, may_be_lost
 from trimaran_client.blocking.watching import BlockingHeldLease, BlockingScan, BlockingWatch
 from trimaran_client.client import Client
+from trimaran_client.closing import lives_of
 from trimaran_client.codec import Codec
 from trimaran_client.counting import UncontendedCounters
-from trimaran_client.detached import begin_closing, workers_of
 from trimaran_client.locks.session import TTL_S
 from trimaran_client.periodic.schedule import NextTime
 from trimaran_client.queues.work_queue import WorkQueueOptions
@@ -338,9 +338,9 @@ class OpenClient(BlockingClient):
         """
         portal = self.binding.latest().portal
         portal.check_may_wait()
-        backend = self.binding.latest().inner.backend
-        begin_closing(backend, threading.current_thread())
-        portal.before_close(workers_of(backend).drain)
+        lives = lives_of(self.binding.latest().inner.backend)
+        lives.begin_closing(threading.current_thread())
+        portal.before_close(lives.at(portal.thread_id).drain)
         give_up_acquisitions(portal)
         portal.close_and_wait()
         if not portal.is_forked:

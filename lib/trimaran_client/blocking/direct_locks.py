@@ -20,6 +20,7 @@ from trimaran_client.base_client import BaseClient
 from trimaran_client.blocking.blocks import Body, EnteredBlock
 from trimaran_client.blocking.routes import until
 from trimaran_client.blocking.waiting import may_be_lost
+from trimaran_client.closing import lives_of
 from trimaran_client.lifetime import NotOpen
 from trimaran_client.locks.block import ClaimBlock
 from trimaran_client.locks.claim_request import Attempt
@@ -47,7 +48,9 @@ class EnteredClaim(EnteredBlock[C]):
         portal.check_may_wait()
         portal.defer(self._call)
         try:
-            if (session := block.borrow_lease(portal.thread_id)) and not portal.is_closing:
+            if (
+                session := block.borrow_lease(lives_of(block.client.backend).at(portal.thread_id))
+            ) and not portal.is_closing:
                 backend = self._limited(self._here, responding_s(block.timeout_s))
                 if (value := complete_here(block.enter_directly(session, backend))) and not portal.is_closing:
                     self._call.is_ordered = False

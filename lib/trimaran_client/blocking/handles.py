@@ -12,6 +12,7 @@ from trimaran_client.background.handle import Handle
 from trimaran_client.background.terminating import catching_sigterm
 from trimaran_client.blocking.adapters import Adapter, blocking, run_on_thread, same_as
 from trimaran_client.closed import ClientClosed
+from trimaran_client.closing import lives_of
 from trimaran_client.in_progress import prepare_for_exit
 from trimaran_client.periodic.job import F, PeriodicJob
 from trimaran_client.queues.consumer import Consumer
@@ -23,8 +24,7 @@ H = TypeVar("H", bound=Handle)
 def drain_before_closing(portal: Portal[Any], backend: Backend) -> None:
     """Have closing, and the interpreter's exit, wait for the work in progress."""
     prepare_for_exit()
-    if calls := backend.detached_calls:
-        portal.before_close(calls.workers.drain)
+    portal.before_close(lives_of(backend).at(portal.thread_id).drain)
 
 
 class BlockingHandle(Adapter[H]):

@@ -115,7 +115,7 @@ class BlockingWorkQueue(Adapter[WorkQueue]):
             thread = threading.current_thread()
             doer = Doer(thread, portal.thread_id, thread.daemon)
             delivery = queue._take(seconds(timeout_s), doer)
-            while not delivery._workers.may_take(doer):  # wait outside the timeout, which implies an empty queue
+            while not delivery.life.may_take(doer):  # wait outside the timeout, which implies an empty queue
                 threading.Event().wait(POLL_S)
             return delivery
 

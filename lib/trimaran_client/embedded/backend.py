@@ -16,7 +16,7 @@ from trimaran.api.call import Method
 from trimaran.api.errors import ApiError
 from trimaran.runtime.interface import Node
 from trimaran_client.backend import LEASE_KEEP_ALIVE, Backend, CallOptions, Stage
-from trimaran_client.detached import DetachedCalls
+from trimaran_client.closing import Lives
 from trimaran_client.embedded.calls import EmbeddedCalls
 from trimaran_client.embedded.deadlines import bounded
 from trimaran_client.embedded.encoding import NodeBackend, check_endpoint
@@ -63,8 +63,8 @@ class EmbeddedBackend(NodeBackend):
         return CallOptions(require_leader=self.metadata is _LEADER_METADATA)
 
     @property
-    def detached_calls(self) -> DetachedCalls:
-        return self.calls.detached_calls
+    def lives(self) -> Lives:
+        return self.calls.lives
 
     def using(self, options: CallOptions) -> Backend:
         return bounded(self.with_options(options), options, self.calls)

@@ -15,7 +15,7 @@ import trio
 from trimaran.api import errors
 from trimaran.api.call import Method
 from trimaran.api.errors import ApiError, DeadlineExceeded
-from trimaran_client.detached import DetachedCalls
+from trimaran_client.closing import Lives
 from trimaran_client.embedded.task_calls import NO_METADATA, LocalCall, LocalUnaryCall
 from trimaran_client.renewals import Renewals
 from trimaran_client.system import SYSTEM
@@ -45,7 +45,7 @@ class EmbeddedCalls:
         self.open: set[LocalCall] = set()
         #: Set with the first lease that is kept alive.
         self.renewals: Renewals | None = None
-        self.detached_calls = DetachedCalls()
+        self.lives = Lives()
         self.reads = 0
         #: Set only for the embedding program's own client, if it is used from other threads.
         self.read_directly: Callable[[bytes], bytes | None] | None = None

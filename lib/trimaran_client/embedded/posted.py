@@ -17,7 +17,7 @@ from trimaran.api.call import Method
 from trimaran_client import wire
 from trimaran_client.backend import LEASE_KEEP_ALIVE, Backend, CallOptions
 from trimaran_client.closed import ClientClosed
-from trimaran_client.detached import DetachedCalls
+from trimaran_client.closing import Lives
 from trimaran_client.embedded.backend import EmbeddedBackend
 from trimaran_client.embedded.calls import EmbeddedCalls
 from trimaran_client.embedded.encoding import NodeBackend
@@ -136,8 +136,8 @@ class PostedBackend(NodeBackend):
         return self._tasks.call_options
 
     @property
-    def detached_calls(self) -> DetachedCalls:
-        return self._inner.detached_calls
+    def lives(self) -> Lives:
+        return self._inner.lives
 
     def start(self, path: str, request: bytes, done: Callable[[], None]) -> PostedCall:
         return self._posted.start(self._inner.unary_method(path), request, self._inner.metadata, done)

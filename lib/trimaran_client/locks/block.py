@@ -18,7 +18,7 @@ from typing import Generic, TypeVar
 
 from trimaran_client import lease_expiry
 from trimaran_client.backend import Backend
-from trimaran_client.closed import running_loop
+from trimaran_client.closing import Life, life_of
 from trimaran_client.locks.claim_request import NO_ATTEMPT
 from trimaran_client.locks.session import BaseSession, SessionClient
 from trimaran_client.locks.spare_leases import UNWATCHED_S, ReusableLease, spare_lease
@@ -43,11 +43,10 @@ class ClaimBlock(AbstractAsyncContextManager[T], Generic[T]):
     async def exit_directly(self, backend: Backend) -> bool:
         """Try once to end a block without an exception. Returns whether only its session is left to close."""
 
-    def borrow_lease(self, loop: object) -> BaseSession | None:
+    def borrow_lease(self, life: Life) -> BaseSession | None:
         """Open a session on a spare lease of that event loop, if there is one."""
-        self._loop = loop
-        while lease := spare_lease(self.client.backend, self._ttl_s, loop):
-            (session := self.client.session(ttl_s=self._ttl_s))._open_on(lease)
+        while lease := spare_lease(self.client.backend, self._ttl_s, life):
+            (session := self.client.session(ttl_s=self._ttl_s))._open_on(lease, life)
             self._spare, self.session = lease, session  # first, so that no interruption can lose the lease
             if lease.take(session):
                 return session
@@ -55,7 +54,7 @@ class ClaimBlock(AbstractAsyncContextManager[T], Generic[T]):
         return None
 
     async def _open_session(self, *, may_borrow: bool = True) -> BaseSession:
-        if session := self.session or (may_borrow and self.borrow_lease(running_loop())):
+        if session := self.session or (may_borrow and self.borrow_lease(life_of(self.client.backend))):
             return session
         session = self.client.session(ttl_s=self._ttl_s)
         session._lease = lease = ReusableLease(self.client.backend, self._ttl_s)

@@ -26,8 +26,8 @@ import anyio
 
 from trimaran.api.errors import ApiError, LeaseNotFound
 from trimaran_client.base_client import BaseClient
-from trimaran_client.detached import workers_of
-from trimaran_client.holders import Holding
+from trimaran_client.closing import Life, life_of
+from trimaran_client.holders import Holders, Holding
 from trimaran_client.kinds import check_async
 from trimaran_client.leasing import HeldLease, LeaseLost
 from trimaran_client.lifetime import Lifetime
@@ -63,13 +63,15 @@ class Dependent(Holding, Protocol):
 class BaseSession(Named):
     """The part of `Session` that locks and elections are built from."""
 
+    #: Those of the loop in which it was opened.
+    _holders: Holders
+
     def __init__(self, client: BaseClient, *, ttl_s: int | timedelta = TTL_S, lease_id: int = 0) -> None:
         check_async(client)
         self._client = client
         self.orphaned = False
         self._lease = HeldLease(client.backend, ttl_s, lease_id, revoke=True, existing=lease_id != 0)
         self._loss = Loss(SessionLost, self.expired)
-        self._holders = workers_of(client.backend).holders
         self._tasks = Tasks()
         self._lifetime = Lifetime("session", "client.session(ttl_s=...)")
         self._claims: dict[bytes, Dependent | None] = {}
@@ -86,6 +88,7 @@ class BaseSession(Named):
 
     async def __aenter__(self) -> Self:
         with self._lifetime.opening():
+            self._holders = life_of(self._client.backend).holders
             await self._lease.__aenter__()
         self._tasks.start_soon(self._notice, self._lease)
         return self
@@ -217,9 +220,10 @@ class BaseSession(Named):
 
     # -- for the other recipes
 
-    def _open_on(self, lease: ReusableLease) -> None:
+    def _open_on(self, lease: ReusableLease, life: Life) -> None:
         """Open it on a spare lease. That needs no event loop, because its tasks wait for `_start_tasks`."""
         with self._lifetime.opening():
+            self._holders = life.holders
             self._lease, self._unstarted = lease, [partial(self._notice, lease)]
 
     def _start_tasks(self) -> None:

@@ -16,17 +16,14 @@ from collections.abc import Callable, Hashable
 from contextlib import suppress
 from contextvars import Context
 from math import inf
-from typing import Final
-from weakref import WeakKeyDictionary
+from typing import Final, cast
 
 import anyio
 
 from trimaran.api.errors import ApiError
 from trimaran_client import lease_expiry
 from trimaran_client.backend import CALL_METADATA, Backend
-from trimaran_client.closed import running_loop
-from trimaran_client.detached import DetachedCalls
-from trimaran_client.forking import Process
+from trimaran_client.closing import Life, life_of
 from trimaran_client.leasing import HeldLease
 from trimaran_client.log_relay import LOG
 from trimaran_client.namespace import NamespaceBackend
@@ -38,11 +35,6 @@ REUSE_SHARE: Final = 0.1
 REUSE_S_MAX: Final = 6.0
 #: A claim that ends sooner needs no task. Its watch misses nothing, because it starts at the claim's revision.
 UNWATCHED_S: Final = 0.01
-
-#: By client, process and event loop, so a forked child inherits none.
-_KEEPERS: Final[dict[Hashable, LeaseKeeper]] = {}
-#: For each client, by TTL: until when another use counts as following quickly.
-_BUSY_UNTIL: Final[WeakKeyDictionary[object, dict[int, float]]] = WeakKeyDictionary()
 
 
 class ReusableLease(HeldLease):
@@ -57,11 +49,14 @@ class ReusableLease(HeldLease):
         self._user: dict[None, object] = {}  # `setdefault` is an atomic compare-and-set
 
     async def __aenter__(self) -> HeldLease:
-        calls, began = self._backend.detached_calls, lease_expiry.now()
+        began = lease_expiry.now()
         await super().__aenter__()
-        if self.pool and calls and not calls.closing_at and _note_use(calls, self.ttl_s, began):
+        life = life_of(self._backend)
+        # In the last stage of a close, nothing would stop a new keeper.
+        may_be_reused = self.pool is not None and life.tasks_end_at == inf
+        if may_be_reused and _note_use(life, self.ttl_s, began):
             self._retires_at = began + _reuse_s(self.ttl_s)
-            self.keeper = _KEEPERS.get((calls, Process.current, running_loop())) or LeaseKeeper(calls)
+            self.keeper = _keeper_of(life) or LeaseKeeper(life)
             self.keeper.retire_after(self, self._retires_at - lease_expiry.now())
         return self
 
@@ -87,12 +82,12 @@ class ReusableLease(HeldLease):
 class LeaseKeeper:
     """The one task of a client with usable leases. It retires them, and starts the tasks of claims that last.
 
-    Implements workers.Stoppable. Any thread may change `idle` and `unwatched`.
+    Implements closing.Stoppable. Any thread may change `idle` and `unwatched`.
     """
 
     drain_s = GRACE_S
 
-    def __init__(self, calls: DetachedCalls) -> None:
+    def __init__(self, life: Life) -> None:
         #: Ordered sets, by pool. They are only hints: `take` decides.
         self.idle: dict[Hashable, dict[ReusableLease, None]] = {}
         #: The function that starts each claim's tasks, and when it is due. Removing it first prevents the call.
@@ -102,10 +97,10 @@ class LeaseKeeper:
         self.ended = anyio.Event()
         self._retiring: list[tuple[float, int, ReusableLease]] = []
         self._sleeping = anyio.CancelScope()
-        self._calls, self._key = calls, (calls, Process.current, running_loop())
+        self.life = life
         spawn(self._run, Context(), self.request_stop, stage=Stage.FIRST)
-        _KEEPERS[self._key] = self
-        calls.workers.add(self)
+        life.lease_keeper = self
+        life.workers[self] = None
 
     def retire_after(self, lease: ReusableLease, delay_s: float) -> None:
         heapq.heappush(self._retiring, (anyio.current_time() + delay_s, lease.id, lease))
@@ -116,8 +111,8 @@ class LeaseKeeper:
         self._sleeping.cancel()
 
     def request_stop(self) -> None:
-        if _KEEPERS.get(self._key) is self:
-            del _KEEPERS[self._key]
+        if self.life.lease_keeper is self:  # a later lease may have started another
+            self.life.lease_keeper = None
         self._retiring = sorted((-inf, lease_id, lease) for _, lease_id, lease in self._retiring)
         self.wake()
 
@@ -141,7 +136,7 @@ class LeaseKeeper:
             LOG.exception("the task that retires leases has failed")
         finally:
             self.request_stop()
-            self._calls.workers.discard(self)
+            del self.life.workers[self]
             self.ended.set()
 
     def _retire_due(self, revocations: Tasks) -> None:
@@ -159,13 +154,17 @@ class LeaseKeeper:
                 start()
 
 
-def spare_lease(backend: Backend, ttl_s: int, loop: object) -> ReusableLease | None:
+def _keeper_of(life: Life) -> LeaseKeeper | None:
+    return cast("LeaseKeeper | None", life.lease_keeper)
+
+
+def spare_lease(backend: Backend, ttl_s: int, life: Life) -> ReusableLease | None:
     """Find an idle lease of the client in that event loop. The caller must still `take` it."""
-    keeper = _KEEPERS.get((calls := backend.detached_calls, Process.current, loop))
+    keeper = _keeper_of(life)
     with suppress(KeyError):  # none is left
         while keeper:
             if (lease := keeper.idle[_pool(backend, ttl_s)].popitem()[0]).is_usable:
-                _note_use(calls, lease.ttl_s, lease_expiry.now())
+                _note_use(life, lease.ttl_s, lease_expiry.now())
                 return lease
     return None
 
@@ -188,8 +187,8 @@ def _reuse_s(ttl_s: int) -> float:
     return min(REUSE_SHARE * ttl_s, REUSE_S_MAX)
 
 
-def _note_use(client: object, ttl_s: int, now: float) -> bool:
+def _note_use(life: Life, ttl_s: int, now: float) -> bool:
     """Record a use of a lease with this TTL, and return whether it closely follows another."""
-    busy = {each: until for each, until in _BUSY_UNTIL.get(client, {}).items() if until > now}
-    _BUSY_UNTIL[client] = busy | {ttl_s: now + _reuse_s(ttl_s)}
+    busy = {each: until for each, until in life.busy_until.items() if until > now}
+    life.busy_until = busy | {ttl_s: now + _reuse_s(ttl_s)}
     return ttl_s in busy

@@ -8,6 +8,7 @@ from typing import TypeVar
 
 from trimaran_client.background.calling import JobFunction
 from trimaran_client.background.handle import Handle
+from trimaran_client.closing import checked_stop_timeout
 from trimaran_client.durations import whole_seconds
 from trimaran_client.forking import Process
 from trimaran_client.kinds import check_async
@@ -19,7 +20,6 @@ from trimaran_client.periodic.schedule import NextTime, Schedule
 from trimaran_client.periodic.worker import JobSettings, Worker
 from trimaran_client.requests import KeyLike, encode_key
 from trimaran_client.system import SYSTEM
-from trimaran_client.workers import checked_stop_timeout
 
 F = TypeVar("F", bound=Callable[..., object])
 

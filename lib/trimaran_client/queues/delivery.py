@@ -13,7 +13,7 @@ import heapq
 import math
 import operator
 from contextlib import suppress
-from functools import partial
+from functools import cached_property, partial
 from types import TracebackType
 from typing import Final, NamedTuple, cast
 
@@ -23,7 +23,8 @@ import anyio.lowlevel
 from trimaran.api.errors import ApiError, LeaseNotFound
 from trimaran_client.backend import Backend
 from trimaran_client.closed import running_loop
-from trimaran_client.detached import Missed, clean_up, delaying_close, start_clean_up, try_in_place, workers_of
+from trimaran_client.closing import Life, drain_limit_s, lives_of
+from trimaran_client.detached import Missed, clean_up, delaying_close, start_clean_up, try_in_place
 from trimaran_client.in_progress import Doer, Work, in_progress
 from trimaran_client.lifetime import Lifetime
 from trimaran_client.locks.block import ClaimBlock
@@ -43,7 +44,6 @@ from trimaran_client.timeouts import CLEAN_UP_S, GRACE_S, left_s, shared_deadlin
 from trimaran_client.values import EventKind, RangePage, WatchCompacted
 from trimaran_client.wall_clock import CLOCK_POLL_S, CLOCK_SKEW_S
 from trimaran_client.watching import outlasting
-from trimaran_client.workers import drain_limit_s
 
 #: A consumer that has lost the race for the oldest job chooses among this many, so that the losers rarely collide again.
 _CANDIDATES: Final = 32
@@ -87,7 +87,6 @@ class Delivery(ClaimBlock[Job]):
         self._keys, self._idle_line = keys, idle_line
         self._name = keys.all[:-1].decode(errors="backslashreplace")
         self._policy, self._stop_timeout_s, self._doer = policy, stop_timeout_s, doer
-        self._workers = workers_of(client.backend)
         #: A take that gets no job leaves its pause here for the next.
         self._pauses_s = pauses_s
         self._pause_s = 0.0
@@ -95,6 +94,11 @@ class Delivery(ClaimBlock[Job]):
             self._pause_s = self._pauses_s.pop()
         self._claims_max = _CLAIMS_MARGIN
         self._lifetime = Lifetime("delivery", "queue.take()")
+
+    @cached_property
+    def life(self) -> Life:
+        """That of its doer's loop, which is known once it is entered."""
+        return lives_of(self.client.backend).at(cast(Doer, self._doer).loop)
 
     async def enter_directly(self, session: BaseSession, backend: Backend) -> Job | None:
         if free := (await self._front(backend)).free:
@@ -104,7 +108,7 @@ class Delivery(ClaimBlock[Job]):
     def _deliver(self, job: Job) -> Job:
         """Record the job as in progress, so that a stop waits for it."""
         what = f"job {job.id} of {self._name!r}"
-        in_progress().work[job] = Work(what, cast(Doer, self._doer), self._workers, drain_limit_s(self._stop_timeout_s))
+        in_progress().work[job] = Work(what, cast(Doer, self._doer), self.life, drain_limit_s(self._stop_timeout_s))
         return job
 
     async def __aenter__(self) -> Job:
@@ -179,7 +183,7 @@ class Delivery(ClaimBlock[Job]):
         """Wait until a job may be available. False if the deadline comes first."""
         due_at = anyio.current_time() + front.wait_s
         # A leader may wait here, inside a block for which a closing client waits in turn.
-        with self._workers.holders.until_closing():
+        with self.life.holders.until_closing():
             if await place.rest(front.revision):
                 return True
             with anyio.CancelScope(deadline=min(deadline, due_at)) as scope:
@@ -206,7 +210,7 @@ class Delivery(ClaimBlock[Job]):
             if len(claims) <= self._claims_max or not any(page.more for page in pages):
                 break
             self._claims_max = len(claims) + _CLAIMS_MARGIN
-        if self._doer and not self._workers.may_take(self._doer):
+        if self._doer and not self.life.may_take(self._doer):
             return _Front([], claims.revision, _PAUSE_S_MAX)
         claimed = {kv.key.removeprefix(keys.claims) for kv in claims}
         new, *timed = ([job for job in map(keys.waiting, page) if job and job.id not in claimed] for page in pages)
@@ -257,7 +261,7 @@ class Delivery(ClaimBlock[Job]):
             if job is None:
                 await self._claim(session, self.client.backend, free[0])
             elif job._state is State.HELD:
-                self._workers.check_not_closing(cast(Doer, self._doer))  # the drain may be over
+                self.life.check_not_closing(cast(Doer, self._doer))  # the drain may be over
                 return job
             elif job._state is State.WAITING:
                 if await job._prepare():

@@ -15,6 +15,7 @@ from weakref import WeakKeyDictionary
 
 from trimaran.api.errors import PermissionDenied
 from trimaran_client.background.calling import JobFunction
+from trimaran_client.closing import checked_stop_timeout
 from trimaran_client.durations import seconds, whole_seconds
 from trimaran_client.in_progress import Doer
 from trimaran_client.kinds import check_async
@@ -28,7 +29,6 @@ from trimaran_client.queues.job_keys import Failure, QueueKeys, RetryPolicy
 from trimaran_client.requests import Compare, Delete, Get, Key, KeyLike, Op, Put, encode_key, prefix_bounds
 from trimaran_client.system import SYSTEM
 from trimaran_client.timeouts import one_call
-from trimaran_client.workers import checked_stop_timeout
 
 #: How long a dead consumer keeps its job.
 JOB_TTL_S: Final = 10
@@ -279,7 +279,7 @@ class WorkQueue(Named):
 
     def _new_id(self) -> str:
         """Make an ID that sorts after the client's earlier ones, even if its clock is coarse or frozen."""
-        client, now_ns = self._client.backend.detached_calls or self, SYSTEM.unix_time_ns()
+        client, now_ns = self._client.backend.lives or self, SYSTEM.unix_time_ns()
         last_ns, repeats = _LAST_READING.get(client, (0, 0))
         _LAST_READING[client] = now_ns, (repeats := repeats + 1 if now_ns == last_ns else 0)
         return f"{now_ns + repeats:020}-{SYSTEM.random.getrandbits(32):08x}"

@@ -15,7 +15,7 @@ from trimaran.api import messages as pb
 from trimaran_client import wire
 from trimaran_client.backend import LEASE_KEEP_ALIVE, Backend, CallOptions, ResponseStream
 from trimaran_client.closed import ClientClosed
-from trimaran_client.detached import DetachedCalls
+from trimaran_client.closing import Lives
 from trimaran_client.expiring_rpc import ExpiringPut, ExpiringResult, send_expiring, send_expiring_without_loop
 from trimaran_client.forking import Process
 from trimaran_client.remote.caller import RemoteCaller
@@ -79,8 +79,8 @@ class RemoteBackend(Backend):
         return self.caller.find_outage()
 
     @property
-    def detached_calls(self) -> DetachedCalls:
-        return self.caller.detached_calls
+    def lives(self) -> Lives:
+        return self.caller.lives
 
     def using(self, options: CallOptions) -> RemoteBackend:
         return RemoteBackend(self.caller, self._watches, self._renewals, options, self.reopening, self.route)

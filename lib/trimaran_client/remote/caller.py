@@ -18,7 +18,8 @@ from trimaran.api.errors import ApiError
 from trimaran.backoff import Backoff, Random
 from trimaran_client.backend import CALL_METADATA, CallOptions
 from trimaran_client.closed import ClientClosed, OwnLoop
-from trimaran_client.detached import DETACHMENT, DetachedCalls
+from trimaran_client.closing import Lives
+from trimaran_client.detached import DETACHMENT
 from trimaran_client.log_relay import LOG
 from trimaran_client.remote.balancer import Balancer, Subchannel
 from trimaran_client.remote.channel import Channel, ChannelStream, Metadata
@@ -101,7 +102,7 @@ class RemoteCaller:
         self.tasks = tasks
         self.random = random
         self.tokens = tokens
-        self.detached_calls = DetachedCalls()
+        self.lives = Lives()
         self.cache: CachedReads | None = None
         #: Says why the store does not serve, if the client can tell; otherwise "".
         self.find_outage: Callable[[], str] = lambda: ""

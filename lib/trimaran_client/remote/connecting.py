@@ -65,7 +65,7 @@ class RemoteClient(Client):
     async def aclose(self) -> None:
         """Close a client that was opened with `await`. In a forked child, close only the child's own connections."""
         if self._reopening and self._reopening.owner.is_ancestor:
-            await self._caller.detached_calls.finish(wait=True)
+            await self._caller.lives.here().close()
             await self._reopening.close()
         else:
             await super().aclose()
@@ -295,7 +295,7 @@ class connect(Opening[RemoteClient]):  # noqa: N801  # used as a function: `asyn
         if self._reopening.owner.is_ancestor:
             return
         try:
-            await self._caller.detached_calls.finish(wait=True)
+            await self._caller.lives.here().close()
         finally:
             self._watches.on_failed(ClientClosed())
             self._renewals.close()

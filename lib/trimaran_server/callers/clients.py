@@ -8,7 +8,7 @@ from contextlib import AbstractAsyncContextManager, asynccontextmanager, closing
 from trimaran.api.call import ConnectionAddress
 from trimaran.runtime.interface import Node
 from trimaran_client.client import Client
-from trimaran_client.detached import finish_detached
+from trimaran_client.closing import life_of
 from trimaran_client.embedded.backend import EmbeddedBackend
 from trimaran_server.callers.calls import Caller, CallerCalls
 from trimaran_server.pipeline.pipeline import Pipeline
@@ -22,7 +22,7 @@ async def open_client(node: Node, pipeline: Pipeline, caller: Caller) -> AsyncIt
         try:
             yield Client(backend)
         finally:
-            await finish_detached(backend)
+            await life_of(backend).close()
 
 
 def frontend_client(

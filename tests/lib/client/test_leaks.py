@@ -9,7 +9,7 @@ from tests.lib.client.ends import SOON_S
 from trimaran import errors, recipes
 from trimaran_client import JSON, Client, Permission
 from trimaran_client.backend import View
-from trimaran_client.detached import finish_detached
+from trimaran_client.closing import life_of
 
 pytestmark = pytest.mark.anyio
 
@@ -153,7 +153,7 @@ async def test_cancelled_put_with_a_ttl_leaves_no_unused_lease(own_end):
             with backend.scope:
                 await client.put("k", b"", ttl_s=TTL_S)
             assert backend.scope.cancelled_caught
-            await finish_detached(backend)
+            await life_of(backend).close()
         assert len(await plain.leases()) == 1
 
 

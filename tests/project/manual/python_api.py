@@ -46,7 +46,7 @@ _PLUMBING |= {
     "keys_read",
     "keys_written",
 }
-_PLUMBING |= {"staged", "detached_calls", "generation", "call_timeout_s", "call_options", "lease_hold"}
+_PLUMBING |= {"staged", "lives", "generation", "call_timeout_s", "call_options", "lease_hold"}
 _PLUMBING |= {"find_outage"}
 #: Only the client makes objects of these classes, so their constructors are not shown.
 _MADE_BY_THE_CLIENT = {"Client", "RemoteClient", "EmbeddedNode", "AsyncioNode", "Auth", "Cluster", "Maintenance"}

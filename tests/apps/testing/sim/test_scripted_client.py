@@ -8,7 +8,7 @@ import trio
 from trimaran import errors, recipes
 from trimaran_client import JSON, Client
 from trimaran_client.backend import View
-from trimaran_client.detached import finish_detached
+from trimaran_client.closing import life_of
 from trimaran_testing.sim.plan_types import Features
 from trimaran_testing.sim.script import scripted
 
@@ -276,7 +276,7 @@ def test_nested_blocks_share_one_grace_period_and_closing_is_bounded():
                 began = trio.current_time()
                 await trio.sleep_forever()
         returned = trio.current_time()
-        await finish_detached(client.backend)
+        await life_of(client.backend).close()
         return returned - began, trio.current_time() - returned
 
     with scripted(1) as cluster:
@@ -295,7 +295,7 @@ def test_closing_is_bounded_although_its_clean_ups_start_others():
         with trio.move_on_after(1):
             await recipes.WorkQueue(Client(Stalling(client.backend)), "q", ttl_s=120).take().__aenter__()
         began = trio.current_time()
-        await finish_detached(client.backend)
+        await life_of(client.backend).close()
         return trio.current_time() - began
 
     with scripted(1) as cluster:

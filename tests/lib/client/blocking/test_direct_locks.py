@@ -12,7 +12,7 @@ from tests.lib.client.blocking.signals import Signals
 from tests.lib.client.ends import SOON_S
 from trimaran import errors, recipes
 from trimaran.client import ClientClosed
-from trimaran_client import workers
+from trimaran_client import closing as life
 from trimaran_client.locks import block, spare_leases
 
 pytestmark = pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
@@ -123,7 +123,7 @@ def test_error_from_a_signal_handler_is_not_taken_for_that_of_the_request(client
 
 
 def test_closing_keeps_an_unwatched_lock_of_another_thread(server, monkeypatch):
-    monkeypatch.setattr(workers, "DRAIN_S", 0.0)
+    monkeypatch.setattr(life, "DRAIN_S", 0.0)
     with trimaran.connect_blocking(server.client_urls) as client:
         spare_lease(client)
         with lock(client) as held:
@@ -170,15 +170,15 @@ def test_interruption_at_any_bytecode_leaves_no_key_lease_or_attempt(client, use
         spare_lease(client)
         raise KeyboardInterrupt
 
-    calls = client.inner.backend.detached_calls
+    calls = client.inner.backend.lives.at(client.portal.thread_id)
     for at in count(1, step):
         spare_lease(client)
         was_called, has_run = interrupted(use(client), at, handler)
-        until(lambda: nothing_pending(client) and not calls.running)
+        until(lambda: nothing_pending(client) and not calls.tasks)
         assert_nothing_is_left(client, has_run)
         if not was_called:
             break
-    client.portal.submit(calls.workers.drain).result(SOON_S)
+    client.portal.submit(calls.drain).result(SOON_S)
     until(lambda: not client.leases())
 
 

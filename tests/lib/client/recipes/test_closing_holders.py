@@ -12,7 +12,8 @@ from tests.apps.host.shared.hosts import until
 from tests.lib.client.ends import SOON_S
 from tests.lib.client.recipes.several import HOLDS
 from trimaran import recipes
-from trimaran_client import ClientClosed, workers
+from trimaran_client import ClientClosed
+from trimaran_client import closing as life
 from trimaran_client.blocking import blocks as holding
 from trimaran_client.queues.delivery import Delivery
 from trimaran_client.system import SYSTEM
@@ -22,13 +23,13 @@ pytestmark = pytest.mark.anyio
 
 @pytest.fixture(autouse=True)
 def _patient(monkeypatch):
-    monkeypatch.setattr(workers, "DRAIN_S", 600.0)
+    monkeypatch.setattr(life, "DRAIN_S", 600.0)
 
 
 @pytest.fixture
 def _impatient(_patient, monkeypatch):
-    monkeypatch.setattr(workers, "DRAIN_S", 0.0)
-    for module in (workers, holding):
+    monkeypatch.setattr(life, "DRAIN_S", 0.0)
+    for module in (life, holding):
         monkeypatch.setattr(module, "GRACE_S", 0.0)
 
 
@@ -57,7 +58,7 @@ def threads():
 
 
 def is_draining(client):
-    return bool(client.inner.backend.detached_calls.workers.holders._closed)
+    return client.inner.backend.lives.at(client.portal.thread_id).holders.is_closed
 
 
 def close_in_thread(client, threads):
@@ -184,7 +185,8 @@ def test_host_of_a_shared_store_ends_a_kept_lock_with_its_block(tmp_path, thread
             threads.submit(store.close).result(SOON_S)
             # Once the host has ended the lease of a client that has left later, it has looked at this one too.
             with trimaran.open_store_blocking(tmp_path) as third:
-                third.inner.backend.detached_calls.workers.holders.kept_leases.add(left := other.lease_grant(600).id)
+                holders = third.inner.backend.lives.at(third.portal.thread_id).holders
+                holders.kept_leases.add(left := other.lease_grant(600).id)
             until(lambda: left not in other.leases())
             assert other.get(lock.key)
         until(lambda: not other.get_prefix("orders/"))

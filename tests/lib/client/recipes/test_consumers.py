@@ -37,10 +37,6 @@ def left(server):
     return [kv.name.split("/")[1] for kv in server.get_prefix("q/")]
 
 
-def is_draining(client):
-    return bool(client.backend.detached_calls.workers._closing)
-
-
 def ordinary(job):
     if job.attempt < 4:
         raise (ValueError(), SystemExit(1), asyncio.CancelledError())[job.attempt - 1]
@@ -152,7 +148,7 @@ starts = pytest.mark.parametrize("start", [trimaran.recipes.BlockingWorkQueue.co
 def test_closing_waits_for_the_current_job_and_takes_no_other(server, start):
     def work(_job):
         began.set()
-        until(lambda: is_draining(client.inner))
+        until(lambda: client.inner.backend.lives.at(client.portal.thread_id).is_closing)
         (inner := client.work_queue("inner")).enqueue(b"")
         with client.lock("lock"), inner.take():
             pass
@@ -190,7 +186,8 @@ def test_stop_keeps_the_job_of_a_thread_that_outlasts_the_limit(server):
 async def test_async_client_waits_for_the_current_job(server, is_consumer):
     async def work(_job):
         began.set()
-        await anyio.to_thread.run_sync(until, lambda: is_draining(client))
+        life = client.backend.lives.here()
+        await anyio.to_thread.run_sync(until, lambda: life.is_closing)
 
     async def loop():
         with suppress(ClientClosed):
@@ -210,7 +207,8 @@ async def test_async_client_waits_for_the_current_job(server, is_consumer):
 async def test_take_that_is_still_running_after_the_drain_gets_no_job(server, monkeypatch, step):
     async def until_drained():
         is_paused.set()
-        await anyio.to_thread.run_sync(until, lambda: client.backend.detached_calls.closing_at)
+        life = client.backend.lives.here()
+        await anyio.to_thread.run_sync(until, lambda: life.tasks_end_at < float("inf"))
 
     async def late_front(*arguments, real=Delivery._front):
         await until_drained()
@@ -259,11 +257,11 @@ async def test_close_does_not_wait_forever_for_a_claim(server, monkeypatch):
 
 async def test_forked_child_does_not_wait_for_a_claim_of_its_parent(server, monkeypatch):
     async with trimaran.connect(server.client_urls) as client:
-        calls = client.backend.detached_calls
+        calls = client.backend.lives
         with delaying_close(client.backend), monkeypatch.context() as in_child:
-            assert len(calls._own()) == 1
+            assert len(calls.here().tasks) == 1
             in_child.setattr(Process, "current", Process())
-            assert calls._own() == []
+            assert not calls.here().tasks
 
 
 async def test_async_function_is_cancelled_at_the_limit(server):
@@ -351,7 +349,7 @@ def terminate(_job):
     child = os.fork() or os._exit(callable(signal.getsignal(signal.SIGTERM)))
     print(os.waitpid(child, 0)[1])
     os.kill(os.getpid(), signal.SIGTERM)
-    until(lambda: trimaran_client.workers.CURRENT_WORKER.get()._is_stopping)
+    until(lambda: trimaran_client.closing.CURRENT_WORKER.get()._is_stopping)
 
 async def main():
     async with trimaran.connect(sys.argv[1]) as client:

@@ -11,7 +11,7 @@ from tests.lib.client.recipes.several import client_of, until_keys
 from trimaran import errors, recipes
 from trimaran_client import Client, ConnectionLost, NotOpen
 from trimaran_client.backend import View
-from trimaran_client.detached import finish_detached
+from trimaran_client.closing import life_of
 
 pytestmark = pytest.mark.anyio
 
@@ -124,7 +124,7 @@ async def test_dequeue_that_is_applied_after_it_has_failed_takes_nothing(end):
         await recipes.Queue(client, "q").enqueue(b"value")
         with pytest.raises(ConnectionLost):
             await queue.dequeue()
-        await finish_detached(backend)
+        await life_of(backend).close()
         assert not await client.do(backend.late)
         assert await queue.dequeue(timeout_s=0) == b"value"
 
@@ -151,7 +151,7 @@ async def test_lease_is_revoked_if_the_response_to_its_grant_is_lost(end):
         for call in (lossy.session().__aenter__, lambda: lossy.put("k", b"", ttl_s=TTL_S)):
             with pytest.raises(ConnectionLost):
                 await call()
-            await finish_detached(backend)
+            await life_of(backend).close()
             assert not (await client.lease_time_to_live(backend.granted.id)).exists
 
 
@@ -193,7 +193,7 @@ async def test_clean_up_calls_are_sent_although_their_task_is_cancelled(end):
             await lock.release()
             await barrier.release()
             await client.lease_revoke(lease.id)
-        await finish_detached(client.backend)
+        await life_of(client.backend).close()
         assert not await client.get_prefix("")
 
 
@@ -246,7 +246,7 @@ async def test_clean_up_that_continues_in_the_background_does_not_end_what_is_cr
                 tasks.start_soon(create)
                 await plain.put("round trip", b"")
                 backend.gate.set()
-        await finish_detached(backend)
+        await life_of(backend).close()
         assert await plain.get("b")
         assert (await plain.lease_time_to_live(lease.id)).exists
 
@@ -279,7 +279,7 @@ async def test_cancelled_take_does_not_count_as_an_attempt(end, earlier):
             backend.close_gate(lambda op: isinstance(op, trimaran.Txn) and op.compare, is_after=True)
             await backend.cancel_at_gate(queue.take().__aenter__)
             backend.gate.set()
-            await finish_detached(backend)
+            await life_of(backend).close()
         async with queue.take(timeout_s=0) as job:
             assert job.attempt == earlier + 1
 
@@ -316,7 +316,7 @@ async def test_claim_that_is_applied_while_its_take_is_undone_counts_no_attempt(
         await (queue := client.work_queue("q", attempts_max=1)).enqueue(b"")
         (backend := Overtaken(client.backend)).close_gate(lambda op: op.compare)
         await backend.cancel_at_gate(Client(backend).work_queue("q").take().__aenter__)
-        await finish_detached(backend)
+        await life_of(backend).close()
         async with queue.take(timeout_s=0) as job:
             assert job.attempt == 1
 

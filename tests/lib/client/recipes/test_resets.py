@@ -6,7 +6,7 @@ from tests.lib.client.recipes.several import client_of, keys, until_keys
 from trimaran import errors, recipes
 from trimaran_client import Client
 from trimaran_client.backend import View
-from trimaran_client.detached import finish_detached
+from trimaran_client.closing import life_of
 from trimaran_client.following.prefix_feed import PrefixFeed
 
 pytestmark = pytest.mark.anyio
@@ -46,7 +46,7 @@ async def test_late_dequeue_takes_nothing_although_the_next_write_fails_too(end,
         queue = recipes.Queue(Client(backend := Resetting(client.backend, None, "request", fault)), "q")
         with pytest.raises(errors.StatusError):
             await queue.dequeue()
-        await finish_detached(backend)
+        await life_of(backend).close()
         await client.do(backend.late[0])
         assert await queue.dequeue(timeout_s=0) == b"value"
 
@@ -82,5 +82,5 @@ async def test_double_barrier_whose_last_client_fails_leaves_no_key(end, success
         with pytest.raises(errors.StatusError):
             async with recipes.DoubleBarrier(session, "b", 1):
                 pass
-        await finish_detached(backend)
+        await life_of(backend).close()
         assert await keys(client, "b/") == []

@@ -97,7 +97,7 @@ async def test_orphaned_spare_lease_is_neither_revoked_nor_reused(end, use):
         async with use(client) as held:
             await held.session.orphan()
         assert await lease_of(use, client, name="other") != first
-        await client.backend.detached_calls.workers.drain()
+        await client.backend.lives.here().drain()
         assert (await client.get(held.key)).lease == first
 
 
@@ -161,7 +161,7 @@ async def test_lease_is_revoked_if_a_late_request_could_use_it(end):
 @both
 async def test_retired_lease_is_revoked_unless_it_is_in_use(end, use):
     async with client_of(end) as client:
-        retire = client.backend.detached_calls.workers.stop_all  # as closing does
+        retire = client.backend.lives.here().stop_workers  # as closing does
         idle = await lease_of(use, client)
         await retire()
         busy = await lease_of(use, client)

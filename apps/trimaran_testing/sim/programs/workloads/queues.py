@@ -8,6 +8,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from trimaran.api.errors import ApiError
+from trimaran_client.closing import life_of
 from trimaran_client.queues.job import Job
 from trimaran_client.queues.priority_queue import PriorityQueue
 from trimaran_client.queues.queue import Queue, QueueEmpty
@@ -136,10 +137,9 @@ async def _dequeue(
 
 async def _wait_for_undo(program: Program, values: _Values, unsure_writes: int) -> None:
     """Wait for a failed or cancelled dequeue to be undone. It loses no value, unless a response is lost for good."""
-    calls = program.client.backend.detached_calls
-    assert calls is not None
-    while calls.running:
-        await next(iter(calls.running)).ended.wait()
+    life = life_of(program.client.backend)
+    while life.tasks:
+        await next(iter(life.tasks)).ended.wait()
     if program.is_alive and program.unsure_writes == unsure_writes:
         values.unsure -= 1
 
