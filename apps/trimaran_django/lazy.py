@@ -25,7 +25,7 @@ from trimaran_client.blocking.typed import BlockingCodecView, BlockingLive
 from trimaran_client.client import Client
 from trimaran_client.forking import Process
 from trimaran_client.namespace import unwrapped
-from trimaran_client.periodic.job import F
+from trimaran_client.periodic.job import F, settings_of
 from trimaran_client.queues.work_queue import WorkQueueOptions
 from trimaran_client.requests import KeyLike
 from trimaran_django.project import PROJECT
@@ -39,7 +39,7 @@ class _Lazy:
 
     #: The instance attributes of the real classes.
     _BORROWED = frozenset(
-        ("binding", "_client", "_codec", "_is_thread_safe", "_counting", "_uncontended", "_items", "_pulls")
+        ("_binding", "_client", "_codec", "_is_thread_safe", "_counting", "_uncontended", "_items", "_pulls")
     )
 
     def __init__(self, make: Callable[[], object] = PROJECT.client, name: object = None) -> None:
@@ -110,7 +110,8 @@ class _PeriodicJob(_Declared, BlockingPeriodicJob):
     __call__ = start
 
     def _full_key(self) -> bytes:
-        return unwrapped(self.inner._settings.client.backend, self.inner._settings.key)[1]
+        settings = settings_of(self._inner)
+        return unwrapped(settings.client.backend, settings.key)[1]
 
 
 class DeclaredConsumer(_Declared, BlockingConsumer):

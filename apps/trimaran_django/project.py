@@ -24,6 +24,7 @@ from django.core.signals import request_started
 import trimaran
 from trimaran.file_status import is_file, seems
 from trimaran.platforms import register_at_fork
+from trimaran_client.blocking.adapters import inner_of, portal_of
 from trimaran_client.blocking.client import OpenClient
 from trimaran_client.forking import Process
 from trimaran_client.log_relay import LOG
@@ -72,7 +73,7 @@ class Project:
         self.opened.clear()
 
     def isolate(self) -> None:
-        if (client := self.opened.get(None)) and client.inner.backend.endpoints:
+        if (client := self.opened.get(None)) and inner_of(client).backend.endpoints:
             raise ImproperlyConfigured("the real store was opened before the tests began: do not call it at import")
         if not self.is_isolated:
             atexit.register(self.end_tests)
@@ -160,7 +161,7 @@ def start() -> None:
     `trimaran.open_store_blocking`.
     """
     if not (PROJECT.is_isolated or _is_pytest() or PROJECT.started_in is Process.current):
-        if PROJECT.client().portal.is_closing:
+        if portal_of(PROJECT.client()).is_closing:
             PROJECT.close()
             PROJECT.client()
         PROJECT.started_in = Process.current

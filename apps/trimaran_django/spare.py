@@ -11,6 +11,7 @@ from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
 import trimaran
+from trimaran_client.blocking.adapters import portal_of
 from trimaran_client.blocking.client import OpenClient
 
 _OPEN_S: Final = 5.0
@@ -51,7 +52,7 @@ class SpareStore:
 
     def _fits(self, settings: dict[str, Any]) -> bool:
         opened = self._opened.get(None)
-        return opened is not None and opened.settings == settings and not opened.client.portal.is_forked
+        return opened is not None and opened.settings == settings and not portal_of(opened.client).is_forked
 
     def _replace(self, settings: dict[str, Any]) -> None:
         try:

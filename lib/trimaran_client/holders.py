@@ -31,9 +31,9 @@ class Outlasted(BaseException):
 class Holding(Protocol):
     """The part of a claim that a closing client needs."""
 
-    async def _release_for_closer(self) -> None: ...
-    def _keep(self) -> None: ...
-    async def _stop_renewing(self) -> None: ...
+    async def release_for_closer(self) -> None: ...
+    def keep(self) -> None: ...
+    async def stop_renewing(self) -> None: ...
 
 
 class Holders:
@@ -95,13 +95,13 @@ class Holders:
             while self._others(closers) and anyio.current_time() < ends_at:  # noqa: ASYNC110  # threads send no event
                 await anyio.sleep(POLL_S)
             for holding in self._users.copy().keys() - self._others(closers):
-                await holding._release_for_closer()
+                await holding.release_for_closer()
             kept = self._others(closers)
             for holding in kept:
                 self._kept.add(holding)
-                holding._keep()
+                holding.keep()
             for holding in kept:  # only now, because several may share a lease
-                await holding._stop_renewing()
+                await holding.stop_renewing()
 
     def _is_exiting(self, closers: Collection[object]) -> bool:
         """Whether the interpreter's exit closes a blocking client. Only daemon threads are left, and those end with it."""

@@ -24,7 +24,7 @@ def check_async(*given: object) -> None:
 
 
 def check_blocking(*given: object) -> None:
-    if not all(hasattr(each, "binding") for each in given):  # by attribute, so that a proxy of a client passes
+    if not all(hasattr(each, "_binding") for each in given):  # by attribute, so that a proxy of a client passes
         raise TypeError(
             "a blocking recipe needs a blocking client or session: with an async one, use the recipe's async form, such as "
             "recipes.Queue or recipes.stm"

@@ -112,11 +112,6 @@ class HeldLease(Named):
         """When it is lost without another renewal, by `lease_expiry.now`."""
         return self._held().ends_at
 
-    @property
-    def _is_own(self) -> bool:
-        """Whether it may be revoked as soon as this process has ended."""
-        return self._revoke and not self._may_be_reused
-
     async def wait_lost(self) -> None:
         """Return once the lease is lost."""
         if not self.lost:
@@ -146,7 +141,7 @@ class HeldLease(Named):
         lease_id, granted = lease_id or SYSTEM.random.randrange(1, 1 << 63), None
         try:
             granted = await self._backend.lease_grant(ttl_s, lease_id)
-            return await self._start_renewing(TimedGrant(granted.id, granted.ttl_s, sent_at, self._is_own))
+            return await self._start_renewing(TimedGrant(granted.id, granted.ttl_s, sent_at, is_own(self)))
         except ApiError as error:
             revoke = partial(self._until_gone, partial(self._backend.lease_revoke, lease_id), sent_at + ttl_s)
             if not self._may_be_reused and (granted is not None or not error.retry_safe):
@@ -199,3 +194,8 @@ class HeldLease(Named):
         if self._hold is None:
             raise self._lifetime.not_open()
         return self._hold
+
+
+def is_own(lease: HeldLease) -> bool:
+    """Whether it may be revoked as soon as this process has ended."""
+    return lease._revoke and not lease._may_be_reused

@@ -54,7 +54,8 @@ class Maintenance(ServiceCalls):
 
         During the call, an etcd member serves no requests and a trimaran member does not write its state to disk.
         """
-        await Maintenance(self._backend.using(_UNBOUNDED))._call("Defragment", pb.DefragmentRequest(), endpoint)
+        unbounded = self._backend.using(_UNBOUNDED)
+        await unbounded.call(self._SERVICE + "Defragment", b"", endpoint=endpoint)
 
     async def hash_kv(self, revision: int = 0, endpoint: str | None = None) -> KeyspaceHash:
         """Hash all keys at `revision`, 0 for the newest. Raises FutureRev, or Compacted for a compacted revision."""

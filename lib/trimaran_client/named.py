@@ -22,3 +22,7 @@ class Named:
             name = None
         text = name.decode(errors="backslashreplace") if isinstance(name, bytes) else name
         return f"<{type(self).__name__}>" if text is None else f"<{type(self).__name__} {text!r}>"
+
+
+def shown_name(named: Named) -> str | bytes | None:
+    return named._shown_name()

@@ -102,13 +102,9 @@ class Scan:
         self._page.clear()
         return page
 
-    def _check_store(self) -> None:
-        if self._generation not in (None, self._backend.generation):
-            raise StoreReplaced(0)
-
     async def _read(self) -> None:
         page = await self._reader.read(Get(self._start, self._end, revision=self.revision))
-        self._check_store()
+        check_same_store(self)
         self._generation = self._backend.generation
         self.revision = self.revision or page.revision
         self._page.extend(page.kvs)
@@ -136,3 +132,9 @@ class Pages:
         self.store_revision = page.revision
         self._start = page.kvs[-1].key + b"\0" if page.more else None
         return list(page.kvs)
+
+
+def check_same_store(scan: Scan) -> None:
+    """Raises StoreReplaced if its earlier pages came from another store."""
+    if scan._generation not in (None, scan._backend.generation):
+        raise StoreReplaced(0)

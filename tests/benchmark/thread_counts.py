@@ -37,7 +37,7 @@ def measure(name, folder, counter):
             trimaran.open_store_blocking(f"{folder}/data") as store,
             patch("trimaran_client.locks.block.UNWATCHED_S", 600),
         ):
-            until(lambda: store.inner.backend.caller.cache)
+            until(lambda: store._inner.backend.caller.cache)
             _CALLS["put"](store)
             return _median(counter, _SHARED[call](store))
     with (

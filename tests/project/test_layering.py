@@ -186,6 +186,21 @@ def test_client_takes_clocks_and_randomness_from_its_system() -> None:
     assert not [(path, name) for path, name in found if name.split(".")[0] in ("random", "secrets", "time", "uuid")]
 
 
+def test_client_uses_no_private_name_of_another_module() -> None:
+    """A subclass may use those of its bases, through `self`. frames.md and the comments explain those of libraries."""
+    of_libraries = {"_get_running_loop", "_unregister_task", "_register_atexit", "_getframe", "_ki_protected"}
+    of_libraries |= {"_cancelled_caught", "_from_testcase", "_replace", "_asdict", "_fields", "_make"}
+    found = []
+    for path in PACKAGES["trimaran_client"].rglob("*.py"):
+        nodes = list(ast.walk(ast.parse(path.read_text())))
+        private = [node for node in nodes if isinstance(node, ast.Attribute) and re.match("_[a-z]", node.attr)]
+        by_self = [node for node in private if ast.unparse(node.value) in ("self", "cls", "super()")]
+        own = {node.attr for node in by_self if isinstance(node.ctx, ast.Store)}
+        own |= {node.name for node in nodes if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)}
+        found += [(path, node.attr) for node in private if node not in by_self and node.attr not in own | of_libraries]
+    assert not found
+
+
 def test_client_logs_only_through_its_relay() -> None:
     """Any other logger would run the program's handlers in a blocking client's own thread."""
     files = [path for folder in IN_PROGRAMS for path in folder.rglob("*.py")]

@@ -22,6 +22,7 @@ from trimaran_cli.ctl.lock_job import NEEDS_TERMINAL, Job
 from trimaran_cli.interrupts import ending_signals, heeded
 from trimaran_client import lease_expiry
 from trimaran_client.locks.mutex import Mutex
+from trimaran_client.locks.session import inner_session
 
 #: How often the lock is checked, and how long before the lease's end the watchdog acts.
 _TICK_S = 0.1
@@ -99,7 +100,7 @@ class _Supervisor:
         return self._mutex.lost or self._left_s() <= self._grace_s or self._watchdog.poll() == 0
 
     def _left_s(self) -> float:
-        return self._mutex.session.ends_at - lease_expiry.now() - _TICK_S
+        return inner_session(self._mutex.session).lease.ends_at - lease_expiry.now() - _TICK_S
 
     def _feed_watchdog(self) -> None:
         assert self._watchdog.stdin is not None

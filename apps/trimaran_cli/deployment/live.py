@@ -19,6 +19,7 @@ from trimaran.api.errors import ApiError, PermissionDenied
 from trimaran_cli.deployment.differences import LiveState
 from trimaran_cli.deployment.existing import Deployment, MemberFolder
 from trimaran_cli.deployment.plan import PROFILE
+from trimaran_client.blocking.adapters import inner_of
 from trimaran_client.blocking.remote_client import BlockingRemoteClient
 from trimaran_client.remote.backend import RemoteBackend
 from trimaran_client.remote.certificates import client_context
@@ -109,7 +110,7 @@ def _closes_after_handshake(deployment: Deployment, member: MemberFolder) -> boo
 def connect_as_root(deployment: Deployment, endpoints: Sequence[str]) -> BlockingRemoteClient:
     ca, cert, key = _root_files(deployment)
     client = connect_blocking(endpoints, ca_file=ca, cert_file=cert, key_file=key, dial_timeout_s=2, timeout_s=10)
-    backend = client.inner.backend
+    backend = inner_of(client).backend
     assert isinstance(backend, RemoteBackend)
     backend.caller.seeks_leader = True  # as for other commands: one of the members may be cut off
     return client

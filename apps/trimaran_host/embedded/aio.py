@@ -26,6 +26,7 @@ from trimaran_client.durations import seconds
 from trimaran_client.embedded.backend import EmbeddedBackend
 from trimaran_client.embedded.deadlines import bounded
 from trimaran_client.embedded.posted import PostedBackend, PostedCalls
+from trimaran_client.named import shown_name
 from trimaran_client.opening import Opening, OpeningBlock
 from trimaran_client.requests import WatchFrom
 from trimaran_client.tasks import wait_uninterrupted
@@ -208,12 +209,14 @@ class AsyncioHold:
 class AsyncioNode(Client):
     """The client of a node that runs in its own thread."""
 
-    def __init__(self, backend: AsyncioBackend, client_urls: tuple[str, ...], _data_dir: str | None = None) -> None:
+    def __init__(
+        self, backend: AsyncioBackend, client_urls: tuple[str, ...], _data_dir: str | bytes | None = None
+    ) -> None:
         super().__init__(backend)
         self._data_dir = _data_dir
         self.client_urls = client_urls
 
-    def _shown_name(self) -> str | None:
+    def _shown_name(self) -> str | bytes | None:
         return self._data_dir
 
 
@@ -281,7 +284,7 @@ async def _run_node(
                 raise
             raise TimeoutError(f"node {name} was not ready within {timeout_s:g} s: is a majority running?") from error
         try:
-            yield AsyncioNode(_backend(portal, node), node.client_urls, node._shown_name())
+            yield AsyncioNode(_backend(portal, node), node.client_urls, shown_name(node))
         finally:
             await life_of(node.backend).close()
     finally:

@@ -126,7 +126,7 @@ class _SharedStore(connect):
             if isinstance(error, TimeoutError):  # the host may have given the reason
                 self._attachment.notices.log_new()
             raise
-        client._is_shared_store = True
+        self._caller.stays_with_host = True
         self._renewals.own = file
         self._caller.find_outage = self._attachment.notices.outage
         self._attachment.notices.log_new()

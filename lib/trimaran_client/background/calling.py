@@ -17,7 +17,7 @@ import anyio.to_thread
 from trimaran.failures import failures_of
 from trimaran_client.background.databases import clean_connections, with_clean_connections
 from trimaran_client.kinds import is_generator_function
-from trimaran_client.locks.claim import Claim
+from trimaran_client.locks.inner_claim import InnerClaim
 
 
 class JobFunction:
@@ -35,7 +35,7 @@ class JobFunction:
         if self._takes_argument and not _accepts(function, None):
             raise TypeError(f"a periodic job's function must take no argument, or only its Run: got {function!r}")
 
-    async def call(self, claim: Claim, argument: object, *, may_leave_thread: bool = False) -> None:
+    async def call(self, claim: InnerClaim, argument: object, *, may_leave_thread: bool = False) -> None:
         """Run the function. A thread cannot be cancelled, so a cancellation waits, unless `may_leave_thread`."""
         arguments = [argument] if self._takes_argument else []
         if inspect.iscoroutinefunction(self._function) and not self.has_own_loop:
@@ -56,7 +56,7 @@ class JobFunction:
                         raise
                     raise failures_of(exits)[0] from group
 
-    def _in_thread(self, claim: Claim, arguments: list[object]) -> list[object]:
+    def _in_thread(self, claim: InnerClaim, arguments: list[object]) -> list[object]:
         """Call the function, and return its result in a list, because trio rejects a coroutine from a thread."""
         claim.check()
         with clean_connections(), _ending_only_the_run(BaseException):
@@ -102,7 +102,7 @@ def _is_handler(frame: FrameType, caller: FrameType) -> bool:
     return frame.f_code in installed or any(each is caller for each in values)
 
 
-async def _until_lost(claim: Claim, call: Awaitable[object]) -> None:
+async def _until_lost(claim: InnerClaim, call: Awaitable[object]) -> None:
     """Run the call until the claim is lost. This polls, because the claim's events belong to another loop."""
     task = asyncio.ensure_future(with_clean_connections(call))
     while not task.done():

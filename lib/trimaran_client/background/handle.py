@@ -30,7 +30,7 @@ class Handle:
         if worker := self._workers.get(Process.current):
             worker.request_stop()
             caller = CURRENT_WORKER.get()  # if it is stopping too, the two might wait for each other
-            if not (isinstance(caller, BaseWorker) and caller._is_stopping):
+            if not (isinstance(caller, BaseWorker) and caller.is_stopping):
                 with anyio.move_on_after(worker.stop_timeout_s):
                     await worker.ended.wait()
                 worker.time_out()
@@ -50,13 +50,20 @@ class Handle:
         process.
         """
         with catching_sigterm() as sigterm:
-            await self._wait(sigterm)
+            await wait_until_stopped(self, sigterm)
 
-    async def _wait(self, sigterm: Sigterm) -> None:
-        if (worker := self._workers.get(Process.current)) is None:
-            raise RuntimeError("it was not started in this process, so there is nothing to wait for")
-        while not (worker.ended.is_set() or sigterm.was_caught):
-            with anyio.move_on_after(_SIGNAL_POLL_S):
-                await worker.ended.wait()
-        if sigterm.was_caught:
-            await worker.life.stop_workers()
+
+def workers_of(handle: Handle) -> dict[Process, BaseWorker]:
+    return handle._workers
+
+
+async def wait_until_stopped(handle: Handle, sigterm: Sigterm) -> None:
+    """`Handle.wait`, for a caller that catches SIGTERM itself, as a thread must."""
+    worker = handle._workers.get(Process.current)
+    if worker is None:
+        raise RuntimeError("it was not started in this process, so there is nothing to wait for")
+    while not (worker.ended.is_set() or sigterm.was_caught):
+        with anyio.move_on_after(_SIGNAL_POLL_S):
+            await worker.ended.wait()
+    if sigterm.was_caught:
+        await worker.life.stop_workers()

@@ -23,7 +23,7 @@ from trimaran_client.closed import ClientClosed, running_loop
 from trimaran_client.closing import CURRENT_WORKER, drain_limit_s, life_of
 from trimaran_client.in_progress import Doer, in_progress
 from trimaran_client.leasing import LeaseLost
-from trimaran_client.locks.claim import Claim
+from trimaran_client.locks.inner_claim import InnerClaim
 from trimaran_client.log_relay import LOG
 from trimaran_client.outage import RETRY_S, is_closed, is_outage
 from trimaran_client.tasks import Stage, spawn
@@ -43,12 +43,12 @@ class BaseWorker(ABC):
     def __init__(
         self, backend: Backend, function: JobFunction, what: str, prefix: bytes, stop_timeout_s: float | None
     ) -> None:
-        self._backend, self._function, self._what, self._prefix = backend, function, what, prefix
+        self.backend, self._function, self._what, self.prefix = backend, function, what, prefix
         self.stop_timeout_s = stop_timeout_s
         self._doer = Doer(self, running_loop(), is_daemon=function.has_own_loop)
         self._whole, self._idle = anyio.CancelScope(), anyio.CancelScope()
-        self._running: Claim | None = None
-        self._is_stopping = False
+        self._running: InnerClaim | None = None
+        self.is_stopping = False
         self._logged = ""
         self.ended = anyio.Event()
         self.life = life_of(backend)
@@ -64,7 +64,7 @@ class BaseWorker(ABC):
         return drain_limit_s(self.stop_timeout_s) - in_progress().waited_s
 
     def request_stop(self) -> None:
-        self._is_stopping = True
+        self.is_stopping = True
         self._idle.cancel()
 
     def interrupt(self) -> None:
@@ -82,7 +82,7 @@ class BaseWorker(ABC):
     async def _work(self) -> None:
         """Give each run a new task, so that it inherits no context variable or cancellation from the previous one."""
         try:
-            while not self._is_stopping:
+            while not self.is_stopping:
                 spawn(partial(self._turn, has_run := anyio.Event()), Context(), self.interrupt)
                 await has_run.wait()
         finally:
@@ -98,14 +98,14 @@ class BaseWorker(ABC):
                 except Exception as error:  # a schedule's function may raise anything
                     await self._while_idle(partial(anyio.sleep, self._pause_after_s(error)))
         except BaseException:  # from a signal handler
-            self._is_stopping = True
+            self.is_stopping = True
             raise
         finally:
             has_run.set()
 
     async def _while_idle(self, wait: Callable[[], Awaitable[T]]) -> T | None:
         with anyio.CancelScope() as self._idle:
-            if not self._is_stopping:
+            if not self.is_stopping:
                 return await wait()
         return None
 
@@ -113,16 +113,16 @@ class BaseWorker(ABC):
         """Return how long to pause after the error, and log it if it is new."""
         text = described(error)
         if isinstance(error, PermissionDenied):
-            text += f"; it needs to read and write the prefix {self._prefix!r}"
+            text += f"; it needs to read and write the prefix {self.prefix!r}"
         elif isinstance(error, NoSpace):
             text += "; if waiting jobs fill the store, raise its quota instead of deleting them"
-        if text != self._logged and not (self._is_stopping and isinstance(error, ClientClosed)):
+        if text != self._logged and not (self.is_stopping and isinstance(error, ClientClosed)):
             LOG.warning("%s cannot run: %s", self._what, text)
         self._logged = text
         if not isinstance(error, ApiError):
             return CLOCK_POLL_S
-        self._is_stopping |= is_closed(self._backend, error)
-        return RETRY_S if is_outage(self._backend, error) or isinstance(error, LeaseLost) else CLOCK_POLL_S
+        self.is_stopping |= is_closed(self.backend, error)
+        return RETRY_S if is_outage(self.backend, error) or isinstance(error, LeaseLost) else CLOCK_POLL_S
 
 
 def described(error: BaseException) -> str:

@@ -61,16 +61,17 @@ def acquiring(method: Callable[Concatenate[C, P], Coroutine[Any, Any, T]]) -> Ca
     @wraps(method)
     def call(self: Adapter[C], /, *args: P.args, **kwargs: P.kwargs) -> T:
         outer = _running.calls
-        acquisition: _Acquisition[T] = _Acquisition(self.portal, partial(method, self.inner, *args, **kwargs))
+        acquisition: _Acquisition[T] = _Acquisition(self._portal, partial(method, self._inner, *args, **kwargs))
         try:
             _running.calls = (*outer, acquisition)
-            result = complete(self.portal, acquisition)
+            result = complete(self._portal, acquisition)
             _running.calls = outer  # CPython runs no handler from here to the return, because nothing is called
             if not acquisition.was_given_up:
                 return result
         except BaseException as error:
             _running.calls = outer
-            self.portal.abandon(acquisition)
+            self._portal.abandon(acquisition)
+            # Only the failure that a handler's `close` has caused becomes ClientClosed.
             if not (acquisition.was_given_up and error is acquisition.error):
                 raise
         raise ClientClosed
@@ -84,16 +85,16 @@ def releasing(
     """Neither a loss nor an interruption keeps it from being sent. If it `waits_for_others`, a loss ends that wait."""
 
     def new_call(self: Adapter[C], args: Any, kwargs: Any) -> PortalCall[T]:
-        return PortalCall(partial(method, self.inner, *args, **kwargs), is_clean_up=True, is_ordered=True)
+        return PortalCall(partial(method, self._inner, *args, **kwargs), is_clean_up=True, is_ordered=True)
 
     @wraps(method)
     def call(self: Adapter[C], /, *args: P.args, **kwargs: P.kwargs) -> T:
         release = None
         try:
             release = new_call(self, args, kwargs)
-            return complete(self.portal, release, despite_loss=not waits_for_others)
+            return complete(self._portal, release, despite_loss=not waits_for_others)
         except BaseException:
-            self.portal.abandon(release or new_call(self, args, kwargs))
+            self._portal.abandon(release or new_call(self, args, kwargs))
             raise
 
     return call

@@ -28,7 +28,7 @@ from trimaran_client.closed import ClientClosed
 from trimaran_client.durations import seconds
 from trimaran_client.kinds import ForThreads
 from trimaran_client.log_relay import LOG
-from trimaran_client.named import Named
+from trimaran_client.named import Named, shown_name
 from trimaran_client.threads.portal import Portal
 
 A = TypeVar("A", bound=AsyncIterator[Any])
@@ -39,45 +39,66 @@ D = TypeVar("D")
 P = ParamSpec("P")
 T = TypeVar("T")
 H = TypeVar("H", bound="Held")
+Z = TypeVar("Z", bound="Adapter[Any]")
 
 
 class Adapter(ForThreads, Named, Generic[C_co]):
-    """`inner` is for use in the portal's thread only; this object can be used in any other thread."""
+    """`_inner` is for use in the portal's thread only; this object can be used in any other thread."""
 
     def __init__(self, portal: Portal[Any], inner: C_co) -> None:
-        self.binding = Binding(portal, inner)
+        self._binding = Binding(portal, inner)
 
     def _shown_name(self) -> str | bytes | None:
-        inner = self.binding.latest().inner  # not `current`, which would open the store in a forked child
-        return inner._shown_name() if isinstance(inner, Named) else None
-
-    @classmethod
-    def of(cls, binding: Binding[C_co]) -> Self:
-        adapter = cls(binding.portal, binding.inner)
-        adapter.binding = binding
-        return adapter
+        inner = self._binding.latest().inner  # not `current`, which would open the store in a forked child
+        return shown_name(inner) if isinstance(inner, Named) else None
 
     @property
-    def portal(self) -> Portal[Any]:
-        return self.binding.current().portal
+    def _portal(self) -> Portal[Any]:
+        return self._binding.current().portal
 
     @property
-    def inner(self) -> C_co:
-        return self.binding.current().inner
+    def _inner(self) -> C_co:
+        return self._binding.current().inner
 
-    def run(
+    def _run(
         self, method: Callable[Concatenate[C_co, P], Coroutine[Any, Any, T]], *args: P.args, **kwargs: P.kwargs
     ) -> T:
         """Call a coroutine method of `inner`, and wait for its result."""
-        bound = self.binding.current()
+        bound = self._binding.current()
         return call_in(bound.portal, method, bound.inner, *args, **kwargs)
+
+
+# Functions, because an adapter's own attributes are only those that programs use.
+
+
+def adapted(kind: type[Z], binding: Binding[Any]) -> Z:
+    adapter = kind(binding.portal, binding.inner)
+    adapter._binding = binding
+    return adapter
+
+
+def binding_of(adapter: Adapter[C]) -> Binding[C]:
+    return adapter._binding
+
+
+def portal_of(adapter: Adapter[Any]) -> Portal[Any]:
+    return adapter._portal
+
+
+def inner_of(adapter: Adapter[C]) -> C:
+    return adapter._inner
+
+
+def call_through(adapter: Adapter[C], method: Callable[..., Coroutine[Any, Any, T]], *args: Any) -> T:
+    """Call a coroutine function with the adapter's async object, on the thread that the adapter chooses."""
+    return adapter._run(method, *args)
 
 
 class Forwarded(Generic[T]):
     """Becomes a read-only property for the attribute of `inner` with the same name."""
 
     def __set_name__(self, owner: type, name: str) -> None:
-        setattr(owner, name, property(lambda adapter: getattr(adapter.inner, name)))
+        setattr(owner, name, property(lambda adapter: getattr(adapter._inner, name)))
 
     if TYPE_CHECKING:
 
@@ -87,7 +108,7 @@ class Forwarded(Generic[T]):
 def blocking(method: Callable[Concatenate[C, P], Coroutine[Any, Any, T]]) -> Callable[Concatenate[Adapter[C], P], T]:
     @wraps(method)
     def call(self: Adapter[C], /, *args: P.args, **kwargs: P.kwargs) -> T:
-        return self.run(method, *args, **kwargs)
+        return self._run(method, *args, **kwargs)
 
     return call
 
@@ -95,7 +116,7 @@ def blocking(method: Callable[Concatenate[C, P], Coroutine[Any, Any, T]]) -> Cal
 def on_thread(method: Callable[Concatenate[C, P], T]) -> Callable[Concatenate[Adapter[C], P], T]:
     @wraps(method)
     def call(self: Adapter[C], /, *args: P.args, **kwargs: P.kwargs) -> T:
-        return run_on_thread(self.portal, partial(method, self.inner, *args, **kwargs))
+        return run_on_thread(self._portal, partial(method, self._inner, *args, **kwargs))
 
     return call
 
@@ -105,7 +126,7 @@ def deriving(
 ) -> Callable[Concatenate[Adapter[C], P], B]:
     @wraps(method)
     def call(self: Adapter[C], /, *args: P.args, **kwargs: P.kwargs) -> B:
-        return adapter(self.portal, run_on_thread(self.portal, partial(method, self.inner, *args, **kwargs)))
+        return adapter(self._portal, run_on_thread(self._portal, partial(method, self._inner, *args, **kwargs)))
 
     return call
 
@@ -115,7 +136,7 @@ def entering(
 ) -> Callable[Concatenate[Adapter[C], P], Entering[B]]:
     @wraps(method)
     def call(self: Adapter[C], /, *args: P.args, **kwargs: P.kwargs) -> Entering[B]:
-        return Entering(self.portal, partial(method, self.inner, *args, **kwargs), adapter)
+        return Entering(self._portal, partial(method, self._inner, *args, **kwargs), adapter)
 
     return call
 
@@ -151,7 +172,7 @@ class Held(Protocol):
 def is_lost(adapter: Adapter[H]) -> bool:
     """Checked in the client's thread, because it may need that loop's clock. True if the client is closed."""
     try:
-        return run_on_thread(adapter.portal, lambda: adapter.inner.lost)
+        return run_on_thread(adapter._portal, lambda: adapter._inner.lost)
     except ClientClosed:
         return True
 
@@ -160,7 +181,7 @@ class IteratorAdapter(Generic[T]):
     """Iterate over it, or call `next` with a timeout. Several threads can do so; each item goes to one of them."""
 
     _items: Pull[Any]
-    binding: Binding[Any]
+    _binding: Binding[Any]
 
     def __iter__(self) -> IteratorAdapter[T]:
         return self
@@ -172,7 +193,8 @@ class IteratorAdapter(Generic[T]):
             return self._take(taken, None)
         except BaseException as error:
             self._items.put_back(taken)
-            if not (isinstance(error, ClientClosed) and self.binding.latest().portal.is_closing):
+            # A node that has failed raises ClientClosed too, which must not look like the end of the items.
+            if not (isinstance(error, ClientClosed) and self._binding.latest().portal.is_closing):
                 raise
         LOG.warning("%s stopped: the client is closed", type(self).__name__)
         raise StopIteration
@@ -216,15 +238,15 @@ class PullingAdapter(IteratorAdapter[T], Adapter[A]):
 class ContextAdapter(BlockManager[Any], Generic[C]):
     """A context manager, for an async context manager that returns itself."""
 
-    binding: Binding[C]
+    _binding: Binding[C]
 
     if TYPE_CHECKING:
 
         def __enter__(self) -> Self: ...
 
     def _new_block(self) -> EnteredBlock[Any]:
-        inner: Any = self.binding.inner
-        return EnteredBlock(self.binding.portal, lambda: inner)
+        inner: Any = self._binding.inner
+        return EnteredBlock(self._binding.portal, lambda: inner)
 
     def _adapt(self, _value: Any) -> Self:
         return self

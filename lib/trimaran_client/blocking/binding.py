@@ -10,6 +10,7 @@ Like ../threads/crossing.py, this takes no lock. If several threads open the cli
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Any, Generic, TypeVar
 
 from trimaran_client.threads.portal import Portal
@@ -38,7 +39,9 @@ class Binding(Generic[C]):
 
     def latest(self) -> Binding[C]:
         """Opens nothing, so it may belong to a parent process."""
-        return self._successor[0].latest() if self._successor else self
+        if self._successor:
+            return self._successor[0].latest()
+        return self
 
     def current(self) -> Binding[C]:
         """Raises the error of opening the client, in which case the next call tries again."""
@@ -48,6 +51,7 @@ class Binding(Generic[C]):
             return self
         made = self._rebind()
         self._successor.append(made)
+        # Another thread may have been faster, or may have closed the client meanwhile.
         if made.portal is not self._successor[0].portal or self.portal.is_closing:
             made.portal.close()
         return self._successor[0]
@@ -58,6 +62,10 @@ class Binding(Generic[C]):
         It `is_direct` if it only passes calls on, and so works on the calling thread too.
         """
         current = self.current()
-        rebind = None if current._rebind is None else lambda: current.view(make, is_direct=is_direct)
-        here = make(current.here) if is_direct and current.here is not None else None
+        rebind = None
+        if current._rebind is not None:
+            rebind = partial(current.view, make, is_direct=is_direct)
+        here = None
+        if is_direct and current.here is not None:
+            here = make(current.here)
         return Binding(current.portal, make(current.inner), rebind, here)

@@ -28,7 +28,8 @@ from trimaran_client.blocking.waiting import LOSSES, begin, held_back_after_loss
 from trimaran_client.closed import ClientClosed
 from trimaran_client.detached import Missed
 from trimaran_client.holders import CALLING_THREAD, Outlasted
-from trimaran_client.locks.claim import Claim, Holder
+from trimaran_client.locks.claim import claim_of
+from trimaran_client.locks.inner_claim import InnerClaim
 from trimaran_client.threads.crossing import Outcome, PortalCall, wait_any
 from trimaran_client.threads.portal import Portal
 from trimaran_client.timeouts import GRACE_S
@@ -54,7 +55,7 @@ class EnteredBlock(Generic[C]):
         self._call = PortalCall(self._run, is_ordered=True)
         self._call.context.run(CALLING_THREAD.set, threading.current_thread())
         #: The lock, permit or leadership that the thread was still using when the client closed.
-        self._outlasting: Claim | None = None
+        self._outlasting: InnerClaim | None = None
         self._bound_exit: weakref.ref[Any] | None = None
         #: The program has not seen that it was entered.
         self.was_missed = False
@@ -72,7 +73,10 @@ class EnteredBlock(Generic[C]):
 
     def unguard(self) -> None:
         """Undo `guard`, because a needless callback could swallow a KeyboardInterrupt."""
-        if self._bound_exit is not None and (bound_exit := self._bound_exit()) is not None:
+        if self._bound_exit is None:
+            return
+        bound_exit = self._bound_exit()
+        if bound_exit is not None:
             bound_exit.guard = None
 
     def enter(self) -> C:
@@ -80,7 +84,7 @@ class EnteredBlock(Generic[C]):
         begin(self._portal, held_back_after_loss(self._call))
         wait_unless_lost(self._entered, self._call)
         if not self._entered.is_done:
-            self._call.result()
+            self._call.result()  # raises the error of entering
         return self._entered.result()
 
     def leave(self, body: Body) -> bool:
@@ -96,7 +100,7 @@ class EnteredBlock(Generic[C]):
         wait_any((self._call,))
         if isinstance(self._call.error, ClientClosed):
             if self._outlasting is not None:
-                self._outlasting._end_after_close(body[1])
+                self._outlasting.end_after_close(body[1])
             return False  # the client has closed, and its own block raises the reason
         return self._call.result()
 
@@ -110,20 +114,30 @@ class EnteredBlock(Generic[C]):
 
     async def _run(self) -> bool:
         manager = self._make()
-        self._entered.succeed(value := await self._enter(manager))
+        value = await self._enter(manager)
+        self._entered.succeed(value)
         try:
             await self._leaving.wait()
-        except BaseException as error:
-            claim = value._claim if isinstance(value, Holder) else value
-            if type(claim) is Claim and not self.is_abandoned:  # a job is a subclass, and is simply delivered again
+        except BaseException as error:  # the thread has abandoned the block, or the client is closing
+            claim = claim_of(value)
+            if (
+                type(claim) is InnerClaim and not self.is_abandoned
+            ):  # a job is a subclass, and is simply delivered again
                 await self._outlast_close(claim, error)
-            cause = Missed() if self.was_missed else Outlasted() if self._outlasting else error
+            cause = self._cause_of_exit(error)
             await manager.__aexit__(type(cause), cause, cause.__traceback__)
             raise
         return bool(await manager.__aexit__(*self._body))
 
-    async def _outlast_close(self, claim: Claim, closing: BaseException) -> None:
-        if claim._kept_until is not None:
+    def _cause_of_exit(self, cancellation: BaseException) -> BaseException:
+        if self.was_missed:
+            return Missed()
+        if self._outlasting is not None:
+            return Outlasted()
+        return cancellation
+
+    async def _outlast_close(self, claim: InnerClaim, closing: BaseException) -> None:
+        if claim.kept_until is not None:
             # The close has just ended the thread's calls, such as a watch's. If that ends the block, release the lock.
             with trio.move_on_after(GRACE_S, shield=True):
                 await self._leaving.wait()
@@ -181,15 +195,17 @@ class BlockManager(Generic[B]):
         self._block = block
 
     def _take_kept(self) -> EnteredBlock[Any]:
-        block, self._block = self._block, None
+        block = self._block
+        self._block = None
         assert block is not None, "exited without being entered"
         return block
 
     def __enter__(self) -> B:
-        bound, _statement.bound = _statement.bound, None
+        bound = _statement.bound
+        _statement.bound = None
         block = self._new_block()
         try:
-            if bound is not None and bound[0] == id(self):
+            if bound is not None and bound[0] == id(self):  # otherwise this is no `with` statement, as in an ExitStack
                 block.guard(bound[1])
             value = self._adapt(block.enter())
             self._keep(block)

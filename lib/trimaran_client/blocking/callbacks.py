@@ -45,7 +45,8 @@ def call_with(
 ) -> T:
     """Wait for `call(ask)`. In it, `await ask(argument)` runs `function(argument)` in this thread."""
     asked: Outcome[_Callback[A, R]] = Outcome()
-    next_asked, losses = asked, tuple(LOSSES.outcomes)
+    next_asked = asked
+    losses = tuple(LOSSES.outcomes)
 
     async def ask(argument: A) -> R:
         nonlocal next_asked

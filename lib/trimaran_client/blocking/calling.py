@@ -17,7 +17,7 @@ M = TypeVar("M", bound=Message)
 class BlockingBackend(Adapter[Backend]):
     def call(self, path: str, request: bytes, *, endpoint: str | None = None) -> bytes:
         """Like `BlockingClient.call`, with an encoded request and response."""
-        return call_in(self.portal, self.inner.call, path, request, endpoint=endpoint)
+        return call_in(self._portal, self._inner.call, path, request, endpoint=endpoint)
 
 
 class BlockingResponses(PullingAdapter[M, Responses[M]]):

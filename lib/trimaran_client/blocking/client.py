@@ -21,7 +21,7 @@ from google.protobuf.message import Message
 from trimaran.api.errors import DeadlineExceeded
 from trimaran.clock import monotonic
 from trimaran_client.blocking.acquisitions import acquiring, give_up_acquisitions, releasing
-from trimaran_client.blocking.adapters import Adapter, blocking, deriving, entering, same_as
+from trimaran_client.blocking.adapters import Adapter, adapted, blocking, deriving, entering, same_as
 from trimaran_client.blocking.binding import Binding
 from trimaran_client.blocking.blocks import Entering
 from trimaran_client.blocking.calling import BlockingBackend, BlockingResponses
@@ -73,31 +73,33 @@ class BlockingClient(Adapter[Client]):
     def __init__(self, portal: Portal[Any], inner: Client, here: Client | None = None) -> None:
         # `inner` is the async client, for use in the portal's thread only. `here` is the same client for the calling thread, if
         # its backend can block it: its coroutines never wait for a loop.
-        self.binding = Binding(portal, inner, here=here)
+        self._binding = Binding(portal, inner, here=here)
         #: The keys of the running increments.
         self._counting: list[KeyLike] = []
         self._uncontended = UncontendedCounters()
 
-    def run(
+    def _run(
         self, method: Callable[Concatenate[Client, P], Coroutine[Any, Any, T]], *args: P.args, **kwargs: P.kwargs
     ) -> T:
-        here = self.binding.current().here
-        thread = thread_for(kwargs) if kwargs else _CALLING_THREAD
+        here = self._binding.current().here
+        thread = _CALLING_THREAD
+        if kwargs:
+            thread = thread_for(kwargs)
         if here is None or may_be_lost() or thread is _CLIENT_THREAD:
-            return super().run(method, *args, **kwargs)
+            return super()._run(method, *args, **kwargs)
         if thread is _CALLING_THREAD:
             return complete_here(method(here, *args, **kwargs))
         began = monotonic()
         try:
             return complete_here(method(here, *args, **kwargs))
         except NeedsLoop:
-            ends_at = began + (self.inner.backend.call_timeout_s or inf)
-        result: T = call_in(self.portal, _call_until, partial(method, self.inner, *args, **kwargs), ends_at)
+            ends_at = began + (self._inner.backend.call_timeout_s or inf)
+        result: T = call_in(self._portal, _call_until, partial(method, self._inner, *args, **kwargs), ends_at)
         return result
 
     @property
     def backend(self) -> BlockingBackend:
-        return BlockingBackend.of(self.binding.view(lambda client: client.backend))
+        return adapted(BlockingBackend, self._binding.view(lambda client: client.backend))
 
     @property
     def cluster(self) -> BlockingCluster:
@@ -106,7 +108,7 @@ class BlockingClient(Adapter[Client]):
         >>> [member.name for member in store.cluster.members()]
         ['default']
         """
-        return BlockingCluster.of(self.binding.view(lambda client: client.cluster))
+        return adapted(BlockingCluster, self._binding.view(lambda client: client.cluster))
 
     @property
     def maintenance(self) -> BlockingMaintenance:
@@ -115,7 +117,7 @@ class BlockingClient(Adapter[Client]):
         >>> store.maintenance.status().errors
         ()
         """
-        return BlockingMaintenance.of(self.binding.view(lambda client: client.maintenance))
+        return adapted(BlockingMaintenance, self._binding.view(lambda client: client.maintenance))
 
     @property
     def auth(self) -> BlockingAuth:
@@ -125,13 +127,13 @@ class BlockingClient(Adapter[Client]):
         >>> store.auth.user_list()
         ('ada',)
         """
-        return BlockingAuth.of(self.binding.view(lambda client: client.auth))
+        return adapted(BlockingAuth, self._binding.view(lambda client: client.auth))
 
     @same_as(Client.using)
     def using(
         self, *, timeout_s: float | timedelta | EllipsisType | None = ..., require_leader: bool | None = None
     ) -> BlockingClient:
-        options = self.binding.inner.backend.call_options.changed(timeout_s, require_leader)
+        options = self._binding.inner.backend.call_options.changed(timeout_s, require_leader)
         return self._view(lambda client: Client(client.backend.using(options)))
 
     @same_as(Client.namespace)
@@ -139,7 +141,7 @@ class BlockingClient(Adapter[Client]):
         return self._view(lambda client: client.namespace(prefix))
 
     def _view(self, make: Callable[[Client], Client]) -> BlockingClient:
-        return BlockingClient.of(self.binding.view(make, is_direct=True))
+        return adapted(BlockingClient, self._binding.view(make, is_direct=True))
 
     def typed(self, codec: Codec[V] | type[V]) -> BlockingCodecView[V]:
         """Return a view of the store that reads and writes objects instead of bytes.
@@ -188,7 +190,7 @@ class BlockingClient(Adapter[Client]):
 
     def _increment(self, key: KeyLike, by: int, ttl_s: int | timedelta | None) -> int:
         """Increment on the calling thread, or under contention in the client's thread, which combines concurrent calls."""
-        bound = self.binding.current()
+        bound = self._binding.current()
         in_task = partial(bound.inner.increment, key, by, ttl_s=ttl_s)
         if bound.here is None or may_be_lost() or self._counting.count(key) > 1:
             return call_in(bound.portal, in_task)
@@ -199,9 +201,13 @@ class BlockingClient(Adapter[Client]):
                 value = complete_here(self._uncontended.try_to_increment(backend, encode_key(key), by, ttl_s))
             except NeedsLoop:
                 value = None
-            return call_in(bound.portal, _call_until, in_task, ends_at) if value is None else value
+            if value is not None:
+                return value
+            # Another process has written the counter, or the server needs a lease for the TTL.
+            total: int = call_in(bound.portal, _call_until, in_task, ends_at)
         except DeadlineExceeded as error:
             raise CallTimeout(f"increment has timed out ({error})") from error
+        return total
 
     @overload
     def do(self, op: Put) -> PutResult: ...
@@ -217,7 +223,7 @@ class BlockingClient(Adapter[Client]):
         >>> store.do(trimaran.Put("greeting", b"hello")).revision
         2
         """
-        return self.run(_do, op)
+        return self._run(_do, op)
 
     # -- the past
 
@@ -270,8 +276,8 @@ class BlockingClient(Adapter[Client]):
 
         With an async store, use `async with` and `async for`.
         """
-        make = partial(self.inner.call_stream, path, request, response, endpoint=endpoint)
-        return Entering(self.portal, make, BlockingResponses[M])
+        make = partial(self._inner.call_stream, path, request, response, endpoint=endpoint)
+        return Entering(self._portal, make, BlockingResponses[M])
 
     # -- recipes; the others are in recipes.py
 
@@ -280,7 +286,7 @@ class BlockingClient(Adapter[Client]):
 
     @same_as(Client.election)
     def election(self, name: KeyLike) -> BlockingElection:
-        return BlockingElection.of(self.binding.view(lambda client: client.election(name)))
+        return adapted(BlockingElection, self._binding.view(lambda client: client.election(name)))
 
     @same_as(Client.lock)
     def lock(
@@ -292,7 +298,7 @@ class BlockingClient(Adapter[Client]):
         label: str | None = None,
     ) -> BlockingLock:
         make = methodcaller("lock", name, ttl_s=ttl_s, timeout_s=timeout_s, label=label)
-        return BlockingLock.of(self.binding.view(make, is_direct=True))
+        return adapted(BlockingLock, self._binding.view(make, is_direct=True))
 
     @same_as(Client.periodic)
     def periodic(
@@ -306,7 +312,7 @@ class BlockingClient(Adapter[Client]):
         stop_timeout_s: float | timedelta | None = None,
     ) -> BlockingPeriodicJob:
         make = methodcaller("periodic", name, every, ttl_s=ttl_s, label=label, stop_timeout_s=stop_timeout_s)
-        job = BlockingPeriodicJob.of(self.binding.view(make))
+        job = adapted(BlockingPeriodicJob, self._binding.view(make))
         if function is not None:
             job.start(function)
         return job
@@ -336,15 +342,16 @@ class OpenClient(BlockingClient):
         It first waits up to 5 s for other threads to finish their jobs, and to leave the blocks of their locks. A lock
         that is still in use then is not released. Threads that are blocked in a call raise ClientClosed.
         """
-        portal = self.binding.latest().portal
+        bound = self._binding.latest()  # not `current`, which would open the store in a forked child
+        portal = bound.portal
         portal.check_may_wait()
-        lives = lives_of(self.binding.latest().inner.backend)
+        lives = lives_of(bound.inner.backend)
         lives.begin_closing(threading.current_thread())
         portal.before_close(lives.at(portal.thread_id).drain)
         give_up_acquisitions(portal)
         portal.close_and_wait()
         if not portal.is_forked:
-            portal.closed.result()
+            portal.closed.result()  # raises the error with which a node has failed
 
     def __enter__(self) -> Self:
         return self

@@ -37,57 +37,84 @@ class EnteredClaim(EnteredBlock[C]):
     """Enters and exits a claim's block for a thread. `here` is the calling thread's client, if there is one."""
 
     def __init__(self, portal: Portal[Any], make: Callable[[], ClaimBlock[C]], here: BaseClient | None) -> None:
-        self._block, self._here = (block := make()), here
+        block = make()
+        self._block = block
+        self._here = here
+        #: The errors of this thread's own requests. Any other ApiError comes from a signal handler.
         self._failures: list[ApiError] = []
         super().__init__(portal, lambda: block)
 
     def enter(self) -> C:
-        portal, block, began = self._portal, self._block, monotonic()
+        began = monotonic()
         if self._here is None or may_be_lost():
             return super().enter()
-        portal.check_may_wait()
-        portal.defer(self._call)
+        self._portal.check_may_wait()
+        self._portal.defer(self._call)  # first, so that an interruption or a close undoes whatever follows
+        failure = None
         try:
-            if (
-                session := block.borrow_lease(lives_of(block.client.backend).at(portal.thread_id))
-            ) and not portal.is_closing:
-                backend = self._limited(self._here, responding_s(block.timeout_s))
-                if (value := complete_here(block.enter_directly(session, backend))) and not portal.is_closing:
-                    self._call.is_ordered = False
-                    self._entered.succeed(value)
-                    block.watch_later(portal.post)
-                    return value
+            value = self._enter_here(self._here)
+            if value is not None:
+                return value
         except ApiError as error:
             if error not in self._failures:
                 raise
-            block.attempt = Attempt(error=error)
+            failure = error
         except NotOpen:
-            if not portal.is_closing:
+            if not self._portal.is_closing:  # otherwise the close has ended the session
                 raise
-        block.attempt, self._here = block.attempt._replace(spent_s=monotonic() - began), None
+        # The task continues from the claim's state, and later exits the block too.
+        self._block.attempt = Attempt(monotonic() - began, failure)
+        self._here = None
         return super().enter()
 
+    def _enter_here(self, here: BaseClient) -> C | None:
+        """The block's value, if one attempt on a spare lease gets the claim."""
+        portal = self._portal
+        block = self._block
+        life = lives_of(block.client.backend).at(portal.thread_id)
+        session = block.borrow_lease(life)
+        if session is None or portal.is_closing:
+            return None
+        backend = self._limited(here, responding_s(block.timeout_s))
+        value = complete_here(block.enter_directly(session, backend))
+        if value is None or portal.is_closing:  # a close that has begun meanwhile may not have seen this holder
+            return None
+        self._call.is_ordered = False  # its task has nothing left to acquire
+        self._entered.succeed(value)
+        block.watch_later(portal.post)
+        return value
+
     def _leave(self, body: Body) -> bool:
-        block, began = self._block, monotonic()
-        if self._here and body[0] is None and not self._call.has_started and block.cancel_watch():
-            try:  # release with a short timeout, because nothing watches for a lost claim meanwhile
-                backend = self._limited(self._here, GRACE_S)
-                if complete_here(block.exit_directly(backend)) and block.session and block.session._close_directly():
-                    self._portal.withdraw(self._call)
-                    return False
-            except ApiError as error:
-                if not (error in self._failures or is_closed(self._here.backend, error)):
-                    raise
-            block.attempt = Attempt(monotonic() - began)
+        began = monotonic()
+        needs_task = body[0] is not None or self._call.has_started
+        if self._here and not needs_task and self._block.cancel_watch():
+            if self._leave_here(self._here):
+                self._portal.withdraw(self._call)
+                return False
+            self._block.attempt = Attempt(monotonic() - began)
         self._portal.begin(self._call)
         return super()._leave(body)
+
+    def _leave_here(self, here: BaseClient) -> bool:
+        """Whether one attempt has ended the claim, and passed its lease on."""
+        block = self._block
+        try:
+            backend = self._limited(here, GRACE_S)  # short, because nothing watches for a lost claim meanwhile
+            has_left = complete_here(block.exit_directly(backend))
+        except ApiError as error:
+            if error in self._failures or is_closed(here.backend, error):
+                return False
+            raise
+        if not has_left or block.session is None:
+            return False
+        return block.session.close_directly()
 
     def _limited(self, here: BaseClient, limit_s: float) -> Backend:
         timeout_s = self._block.client.backend.call_timeout_s or inf
         return until(here.backend, monotonic() + min(timeout_s, limit_s), self._failures)
 
     async def _enter(self, manager: AbstractAsyncContextManager[C]) -> C:
-        if not (self._entered.is_done and self._block.session):
+        if not (self._entered.is_done and self._block.session):  # the thread has not entered it itself
             return await super()._enter(manager)
-        self._block.session._start_tasks()
+        self._block.session.start_tasks()
         return self._entered.value

@@ -31,7 +31,8 @@ class FollowerBinding(Binding[F]):
         self._source: Binding[Any] = source
         self._make: Callable[[Any], F] = make
         self._copies: dict[Portal[Any], Binding[F]] = {}
-        self._was_entered = self._was_left = False
+        self._was_entered = False
+        self._was_left = False
         super().__init__(*self._new())
 
     def _new(self) -> tuple[Portal[Any], F]:
@@ -42,12 +43,16 @@ class FollowerBinding(Binding[F]):
         return self._copies.get(self._source.latest().portal, self)
 
     def current(self) -> Binding[F]:
-        if self._was_left or (self._was_entered and not self.portal.is_forked):
+        if self._was_left:  # it is closed, and its calls must say so
+            return self
+        if self._was_entered and not self.portal.is_forked:
             return self
         portal = self._source.current().portal
-        if portal.is_forked:
+        if portal.is_forked:  # an embedded node, which a child cannot open again
             portal.check_open()
-        return self._copies.get(portal) or self._copies.setdefault(portal, _Copy(*self._new()))
+        if (copy := self._copies.get(portal)) is not None:
+            return copy
+        return self._copies.setdefault(portal, _Copy(*self._new()))  # another thread may have been faster
 
     def new_block(self) -> EnteredBlock[Any]:
         if self.portal.is_forked and not self._was_entered:
@@ -85,12 +90,16 @@ class _Copy(Binding[Any]):
 
 class FollowerAdapter(ContextAdapter[F], Adapter[F]):
     def _new_block(self) -> EnteredBlock[Any]:
-        return self.binding.new_block() if isinstance(self.binding, FollowerBinding) else super()._new_block()
+        if isinstance(self._binding, FollowerBinding):
+            return self._binding.new_block()
+        return super()._new_block()
 
 
 class FollowerLoop(PullingAdapter[T, Any]):
-    #: This reference keeps it open.
-    _follower: object
+    def __init__(self, portal: Portal[Any], inner: Any, follower: object) -> None:
+        super().__init__(portal, inner)
+        #: This reference keeps it open.
+        self._follower = follower
 
 
 class ValueAdapter(IteratorAdapter[T], FollowerAdapter[V]):
@@ -101,11 +110,11 @@ class ValueAdapter(IteratorAdapter[T], FollowerAdapter[V]):
 
     def __iter__(self) -> IteratorAdapter[T]:
         """Each loop has its own position."""
-        loop = FollowerLoop[T](self.portal, Values(self.inner))
-        loop._follower = self
-        return loop
+        return FollowerLoop[T](self._portal, Values(self._inner), self)
 
     def _take(self, taken: list[Any], timeout_s: float | None) -> T:
-        inner = self.inner
-        self._items = self._pulls.get(inner) or self._pulls.setdefault(inner, Pull(self.portal, inner.__anext__))
+        inner = self._inner
+        if inner not in self._pulls:  # a copy, as in a forked child
+            self._pulls.setdefault(inner, Pull(self._portal, inner.__anext__))
+        self._items = self._pulls[inner]
         return super()._take(taken, timeout_s)

@@ -8,13 +8,13 @@ from typing import Any, TypeVar
 
 from trimaran_client.backend import Backend
 from trimaran_client.background.calling import JobFunction
-from trimaran_client.background.handle import Handle
+from trimaran_client.background.handle import Handle, wait_until_stopped
 from trimaran_client.background.terminating import catching_sigterm
 from trimaran_client.blocking.adapters import Adapter, blocking, run_on_thread, same_as
 from trimaran_client.closed import ClientClosed
 from trimaran_client.closing import lives_of
 from trimaran_client.in_progress import prepare_for_exit
-from trimaran_client.periodic.job import F, PeriodicJob
+from trimaran_client.periodic.job import F, PeriodicJob, settings_of, start_job
 from trimaran_client.queues.consumer import Consumer
 from trimaran_client.threads.portal import Portal
 
@@ -31,12 +31,12 @@ class BlockingHandle(Adapter[H]):
     @same_as(Handle.stop)
     def stop(self) -> None:
         with suppress(ClientClosed):  # closing stops it too
-            self.run(Handle.stop)
+            self._run(Handle.stop)
 
     @same_as(Handle.wait)
     def wait(self) -> None:
         with catching_sigterm() as sigterm, suppress(ClientClosed):
-            self.run(Handle._wait, sigterm)
+            self._run(wait_until_stopped, sigterm)
 
 
 class BlockingConsumer(BlockingHandle[Consumer]):
@@ -50,9 +50,9 @@ class BlockingPeriodicJob(BlockingHandle[PeriodicJob]):
 
     def start(self, function: F) -> F:
         """Take part in the job, in the background, until `stop` or until the client closes. Returns `function`."""
-        drain_before_closing(self.portal, self.inner._settings.client.backend)
-        self.portal.keep_open()
-        run_on_thread(self.portal, partial(self.inner._start, JobFunction(function, has_own_loop=True)))
+        drain_before_closing(self._portal, settings_of(self._inner).client.backend)
+        self._portal.keep_open()
+        run_on_thread(self._portal, partial(start_job, self._inner, JobFunction(function, has_own_loop=True)))
         return function
 
     __call__ = start

@@ -19,8 +19,8 @@ from trimaran_client.blocking.blocks import EnteredBlock, GivingManager
 from trimaran_client.blocking.direct_locks import EnteredClaim
 from trimaran_client.blocking.sessions import BlockingMutex
 from trimaran_client.kinds import is_generator_function
-from trimaran_client.locks.lock import Lock
-from trimaran_client.locks.open_blocks import OpenBlock
+from trimaran_client.locks.lock import Lock, inner_lock
+from trimaran_client.locks.open_blocks import OpenBlock, OpenBlocks
 from trimaran_client.tasks import in_asyncio_task
 
 P = ParamSpec("P")
@@ -56,29 +56,32 @@ class BlockingLock(GivingManager[BlockingMutex], Adapter[Lock]):
 
         return call
 
-    # `binding.inner` keeps the open blocks, because it stays the same in a forked child.
+    @property
+    def _open_blocks(self) -> OpenBlocks[EnteredBlock[Any]]:
+        """Those of the first Lock, which stays the same in a forked child."""
+        return inner_lock(self._binding.inner).open_blocks
 
     def _new_block(self) -> EnteredBlock[Any]:
-        bound = self.binding.current()
-        block = EnteredClaim(bound.portal, bound.inner._once, bound.here._client if bound.here else None)
-        self.binding.inner._open_blocks.check_not_nested(self._open_block(block), blocks_loop=_is_in_loop())
+        bound = self._binding.current()
+        here = inner_lock(bound.here).client if bound.here else None
+        block = EnteredClaim(bound.portal, inner_lock(bound.inner).new_block, here)
+        self._open_blocks.check_not_nested(self._open_block(block), blocks_loop=_is_in_loop())
         return block
 
     def _keep(self, block: EnteredBlock[Any]) -> None:
-        self.binding.inner._open_blocks.add(self._open_block(block), blocks_loop=_is_in_loop())
+        self._open_blocks.add(self._open_block(block), blocks_loop=_is_in_loop())
 
     def _take_kept(self) -> EnteredBlock[Any]:
-        block: EnteredBlock[Any] = self.binding.inner._open_blocks.pop(threading.current_thread(), sys._getframe(2))
-        return block
+        caller_of_exit = sys._getframe(2)
+        return self._open_blocks.pop(threading.current_thread(), caller_of_exit)
 
     def _open_block(self, block: EnteredBlock[Any]) -> OpenBlock[Any]:
         caller_of_enter = sys._getframe(3)
-        return OpenBlock(
-            block, threading.current_thread(), caller_of_enter, self.inner._target, lambda: block.is_abandoned
-        )
+        target = inner_lock(self._inner).target
+        return OpenBlock(block, threading.current_thread(), caller_of_enter, target, lambda: block.is_abandoned)
 
     def _adapt(self, value: Any) -> BlockingMutex:
-        return BlockingMutex(self.portal, value)
+        return BlockingMutex(self._portal, value)
 
 
 def _is_in_loop() -> bool:

@@ -64,7 +64,9 @@ class Pool:
         """In the client's thread."""
 
         def update() -> None:
-            channel, old, self.server = balancer.sole_channel, self.server, None
+            channel = balancer.sole_channel
+            old = self.server
+            self.server = None
             if old is not None:
                 old.idle.clear()
             if not balancer.endpoints:  # the client is closing, and may wait for a host that waits for its connections
@@ -77,19 +79,22 @@ class Pool:
 
     def close(self) -> None:
         """Wakes the threads that wait for a response."""
-        self.is_closed, self.server = True, None
+        self.is_closed = True
+        self.server = None
         for reference in self._sockets.copy():
             if (each := reference()) is not None:
                 each.end()
 
     def call(self, path: str, request: bytes, metadata: Metadata, ends_at: float) -> bytes | ApiError | None:
         """None if there is no connection for it."""
-        if (server := self.server) is None:
+        server = self.server  # read once, because the client's thread may replace it
+        if server is None:
             return None
         try:
             connection = server.idle.pop()
         except IndexError:
-            if (new := self._connect(server, ends_at)) is None:
+            new = self._connect(server, ends_at)
+            if new is None:
                 return None
             connection = new
         try:

@@ -15,10 +15,14 @@ from trimaran_client.blocking.adapters import (
     ContextAdapter,
     Forwarded,
     PullingAdapter,
+    adapted,
+    binding_of,
     blocking,
     deriving,
     entering,
+    inner_of,
     on_thread,
+    portal_of,
     run_on_thread,
     same_as,
 )
@@ -31,7 +35,7 @@ from trimaran_client.client import Client
 from trimaran_client.following.prefix_feed import PAGE_SIZE
 from trimaran_client.kinds import check_blocking
 from trimaran_client.locks.session import TTL_S
-from trimaran_client.recipes.cache import HISTORY, SIZE_BYTES_MAX, Cache, Peek
+from trimaran_client.recipes.cache import HISTORY, SIZE_BYTES_MAX, Cache, Peek, peek_unless_changing
 from trimaran_client.recipes.leasing_kv import LeasingClient, leasing
 from trimaran_client.recipes.mirror import TXN_OPS_MAX, Copy, CopyProgress, Mirror, copy
 from trimaran_client.recipes.naming import Endpoint, EndpointManager, EndpointWatch, Resolver, Update
@@ -49,7 +53,7 @@ class BlockingMirror(Adapter[Mirror]):
         self, client: BlockingClient, prefix: KeyLike, *, revision: int = 0, page_size: int = PAGE_SIZE
     ) -> None:
         check_blocking(client)
-        super().__init__(client.portal, Mirror(client.inner, prefix, revision=revision, page_size=page_size))
+        super().__init__(portal_of(client), Mirror(inner_of(client), prefix, revision=revision, page_size=page_size))
 
     revision = Forwarded[int]()
 
@@ -81,7 +85,7 @@ class BlockingCopy(ContextAdapter[Copy], PullingAdapter[CopyProgress, Copy]):
     ) -> None:
         check_blocking(source, destination)
         inner = Copy(
-            source.inner,
+            inner_of(source),
             _as_destination(source, destination),
             prefix,
             dest_prefix,
@@ -89,7 +93,7 @@ class BlockingCopy(ContextAdapter[Copy], PullingAdapter[CopyProgress, Copy]):
             txn_ops_max=txn_ops_max,
             page_size=page_size,
         )
-        super().__init__(source.portal, inner)
+        super().__init__(portal_of(source), inner)
 
 
 def copy_blocking(
@@ -112,22 +116,22 @@ def copy_blocking(
     check_blocking(source, destination)
     to = _as_destination(source, destination)
     call = partial(copy, start_revision=start_revision, txn_ops_max=txn_ops_max)
-    call_in(source.portal, call, source.inner, to, prefix, dest_prefix)
+    call_in(portal_of(source), call, inner_of(source), to, prefix, dest_prefix)
 
 
 def _as_destination(source: BlockingClient, destination: BlockingClient) -> Client:
-    return (
-        destination.inner if source.portal is destination.portal else Client(_CrossThread(source.portal, destination))
-    )
+    if portal_of(source) is portal_of(destination):
+        return inner_of(destination)
+    return Client(_CrossThread(portal_of(source), destination))
 
 
 class _CrossThread(View):
     """Makes a client in another portal's thread usable as the destination of a copy."""
 
     def __init__(self, here: Portal[Any], client: BlockingClient) -> None:
-        super().__init__(client.inner.backend)
+        super().__init__(inner_of(client).backend)
         self._here = here
-        self._there = client.portal
+        self._there = portal_of(client)
 
     async def do(self, op: Op, *, endpoint: str | None = None) -> OpResult:
         future = self._there.submit(self.inner.do, op, endpoint=endpoint)
@@ -148,7 +152,7 @@ class BlockingEndpointWatch(PullingAdapter[tuple[Update, ...], EndpointWatch]):
     @property
     def endpoints(self) -> Mapping[bytes, Endpoint]:
         """A copy of the endpoints, after the last batch."""
-        return run_on_thread(self.portal, lambda: dict(self.inner.endpoints))
+        return run_on_thread(self._portal, lambda: dict(self._inner.endpoints))
 
     revision = Forwarded[int]()
 
@@ -156,11 +160,11 @@ class BlockingEndpointWatch(PullingAdapter[tuple[Update, ...], EndpointWatch]):
 class BlockingResolver(ValueAdapter[dict[bytes, Endpoint], Resolver]):
     @property
     def endpoints(self) -> dict[bytes, Endpoint]:
-        return run_on_thread(self.portal, lambda: self.inner.endpoints)
+        return run_on_thread(self._portal, lambda: self._inner.endpoints)
 
     @property
     def addresses(self) -> tuple[str, ...]:
-        return run_on_thread(self.portal, lambda: self.inner.addresses)
+        return run_on_thread(self._portal, lambda: self._inner.addresses)
 
 
 class BlockingEndpointManager(Adapter[EndpointManager]):
@@ -178,7 +182,7 @@ class BlockingEndpointManager(Adapter[EndpointManager]):
 
     def __init__(self, client: BlockingClient, target: str) -> None:
         check_blocking(client)
-        self.binding = client.binding.view(lambda inner: EndpointManager(inner, target))
+        self._binding = binding_of(client).view(lambda inner: EndpointManager(inner, target))
         self.target = target
 
     add = blocking(EndpointManager.add)
@@ -189,7 +193,7 @@ class BlockingEndpointManager(Adapter[EndpointManager]):
 
     @same_as(EndpointManager.resolver)
     def resolver(self) -> BlockingResolver:
-        return BlockingResolver.of(FollowerBinding(self.binding, EndpointManager.resolver))
+        return adapted(BlockingResolver, FollowerBinding(self._binding, EndpointManager.resolver))
 
 
 # -- the cache
@@ -223,27 +227,26 @@ class BlockingCache(FollowerAdapter[Cache]):
     ) -> None:
         check_blocking(client)
         make = partial(Cache, prefix=prefix, size_bytes_max=size_bytes_max, history=history, page_size=page_size)
-        self.binding = FollowerBinding(client.binding, make)
+        self._binding = FollowerBinding(binding_of(client), make)
 
     @property
     def prefix(self) -> bytes:
-        return self.binding.inner.prefix
+        return self._binding.inner.prefix
 
     revision = Forwarded[int]()
     size_bytes = Forwarded[int]()
     error = Forwarded[Exception | None]()
 
     def __len__(self) -> int:
-        return len(self.inner)
+        return len(self._inner)
 
     @same_as(Cache.peek)
     def peek(self, key: KeyLike) -> Peek:
-        bound = self.binding.current()
+        bound = self._binding.current()
         bound.portal.check_open()
-        sequence = bound.inner._sequence
-        if not (sequence % 2 or bound.portal.is_closing or may_be_lost()):
-            found = bound.inner.peek(key)
-            if sequence == bound.inner._sequence:
+        if not (bound.portal.is_closing or may_be_lost()):  # otherwise the client's thread raises the right error
+            found = peek_unless_changing(bound.inner, key)
+            if found is not None:
                 return found
         return run_on_thread(bound.portal, partial(bound.inner.peek, key))
 
@@ -253,9 +256,8 @@ class BlockingCache(FollowerAdapter[Cache]):
 
     @same_as(Cache.changes)
     def changes(self) -> BlockingCacheChanges:
-        changes = BlockingCacheChanges(self.portal, run_on_thread(self.portal, self.inner.changes))
-        changes._follower = self
-        return changes
+        changes = run_on_thread(self._portal, self._inner.changes)
+        return BlockingCacheChanges(self._portal, changes, self)
 
 
 # -- leasing clients
@@ -270,7 +272,7 @@ class BlockingLeasingClient(BlockingClient):
 
     @same_as(LeasingClient.owns)
     def owns(self, key: KeyLike) -> bool:
-        return run_on_thread(self.portal, partial(self._leasing.owns, key))
+        return run_on_thread(self._portal, partial(self._leasing.owns, key))
 
 
 def leasing_blocking(
@@ -288,4 +290,4 @@ def leasing_blocking(
     its keys.
     """
     check_blocking(client)
-    return Entering(client.portal, partial(leasing, client.inner, prefix, ttl_s=ttl_s), BlockingLeasingClient)
+    return Entering(portal_of(client), partial(leasing, inner_of(client), prefix, ttl_s=ttl_s), BlockingLeasingClient)

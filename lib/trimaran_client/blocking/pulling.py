@@ -70,7 +70,8 @@ class Pull(Generic[T]):
 
     def put_back(self, taken: list[T]) -> None:
         self._source.brought.extendleft(taken)
-        if taken and (pending := self._pending) is not None:
+        pending = self._pending
+        if taken and pending is not None:
             self._portal.abandon(pending)  # wakes the threads that wait for an item
 
     def _move(self, taken: list[T]) -> bool:
@@ -83,12 +84,13 @@ class Pull(Generic[T]):
 
     def _fetch(self, timeout_s: float | None) -> bool:
         """Whether a call for more items has ended in time."""
-        portal, call = self._portal, self._pending or PortalCall(self._source.fetch)
+        portal = self._portal
+        call = self._pending or PortalCall(self._source.fetch)
         portal.check_may_wait()
         try:
             self._pending = call
             begin(portal, call)
-            if timeout_s == 0 and not call.is_done:
+            if timeout_s == 0 and not call.is_done:  # an item that has arrived must get the time to cross
                 call_in(portal, _let_others_run)
             if not wait_unless_lost(call, timeout_s=timeout_s):
                 self._source.guard = weakref.ref(self, partial(_abandon, portal.abandon, call))
@@ -98,7 +100,7 @@ class Pull(Generic[T]):
             portal.abandon(call)
             raise
         self._source.guard = None
-        if self._pending is call:
+        if self._pending is call:  # another thread may have begun the next
             self._pending = None
         if call.error is not None and not call.is_abandoned:  # otherwise, another thread was interrupted
             raise call.error
@@ -136,7 +138,8 @@ class PullEvents(Pull[tuple[T, int]]):
     def __init__(
         self, portal: Portal[Any], receive: Callable[[], Awaitable[Iterable[tuple[T | None, int]]]], first_revision: int
     ) -> None:
-        reached = self._reached = [first_revision]
+        reached = [first_revision]  # a list, because `bring` must not refer to this object
+        self._reached = reached
 
         async def bring(brought: deque[tuple[T, int]]) -> None:
             for event, after in await receive():

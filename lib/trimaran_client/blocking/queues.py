@@ -9,12 +9,22 @@ from functools import partial
 
 from trimaran_client.background.calling import JobFunction
 from trimaran_client.blocking.acquisitions import acquiring, releasing
-from trimaran_client.blocking.adapters import Adapter, Forwarded, blocking, on_thread, run_on_thread, same_as
+from trimaran_client.blocking.adapters import (
+    Adapter,
+    Forwarded,
+    binding_of,
+    blocking,
+    call_through,
+    on_thread,
+    run_on_thread,
+    same_as,
+)
 from trimaran_client.blocking.blocks import Entering
 from trimaran_client.blocking.direct_locks import EnteredClaim
 from trimaran_client.blocking.handles import BlockingConsumer, drain_before_closing
 from trimaran_client.blocking.sessions import ClaimAdapter
 from trimaran_client.client import Client
+from trimaran_client.closing import lives_of
 from trimaran_client.django_connections import check_no_django_transaction
 from trimaran_client.durations import seconds
 from trimaran_client.in_progress import POLL_S, Doer
@@ -23,7 +33,7 @@ from trimaran_client.queues.delivery import Delivery
 from trimaran_client.queues.job import Job
 from trimaran_client.queues.priority_queue import PriorityQueue
 from trimaran_client.queues.queue import Queue
-from trimaran_client.queues.work_queue import JOB_TTL_S, WorkQueue
+from trimaran_client.queues.work_queue import JOB_TTL_S, WorkQueue, enqueue_with, source_of, start_consumer
 from trimaran_client.requests import KeyLike, Op
 
 
@@ -32,7 +42,7 @@ class BlockingQueue(Adapter[Queue]):
 
     def __init__(self, client: Adapter[Client], name: KeyLike) -> None:
         check_blocking(client)
-        self.binding = client.binding.view(lambda inner: Queue(inner, name))
+        self._binding = binding_of(client).view(lambda inner: Queue(inner, name))
 
     enqueue = blocking(Queue.enqueue)
     dequeue = acquiring(Queue.dequeue)
@@ -43,7 +53,7 @@ class BlockingPriorityQueue(Adapter[PriorityQueue]):
 
     def __init__(self, client: Adapter[Client], name: KeyLike) -> None:
         check_blocking(client)
-        self.binding = client.binding.view(lambda inner: PriorityQueue(inner, name))
+        self._binding = binding_of(client).view(lambda inner: PriorityQueue(inner, name))
 
     enqueue = blocking(PriorityQueue.enqueue)
     dequeue = acquiring(PriorityQueue.dequeue)
@@ -63,7 +73,7 @@ class BlockingJob(ClaimAdapter[Job]):
     @same_as(Job.ack)
     def ack(self, *ops: Op) -> None:
         check_no_django_transaction("a job cannot be acknowledged")
-        self.run(Job.ack, *ops)
+        self._run(Job.ack, *ops)
 
     release = releasing(Job.release)
     wait_lost = blocking(Job.wait_lost)
@@ -99,28 +109,31 @@ class BlockingWorkQueue(Adapter[WorkQueue]):
             attempts_max=attempts_max,
             stop_timeout_s=stop_timeout_s,
         )
-        self.binding = client.binding.view(make)
+        self._binding = binding_of(client).view(make)
         self._client = client
 
     @same_as(WorkQueue.enqueue)
     def enqueue(self, value: bytes, *, delay_s: float | timedelta = 0) -> str:
-        return self._client.run(self.inner._enqueue_with, value, delay_s)
+        return call_through(self._client, enqueue_with, source_of(self._inner), value, delay_s)
 
     @same_as(WorkQueue.take)
     def take(self, *, timeout_s: float | timedelta | None = None) -> Entering[BlockingJob]:
-        portal, queue = self.portal, self.inner
+        portal = self._portal
+        source = source_of(self._inner)
 
         def make() -> Delivery:
             check_no_django_transaction("a job cannot be taken")  # the end of its block acknowledges it
             thread = threading.current_thread()
             doer = Doer(thread, portal.thread_id, thread.daemon)
-            delivery = queue._take(seconds(timeout_s), doer)
-            while not delivery.life.may_take(doer):  # wait outside the timeout, which implies an empty queue
+            delivery = Delivery(source, seconds(timeout_s), doer)
+            life = lives_of(source.client.backend).at(portal.thread_id)
+            while not life.may_take(doer):  # wait outside the timeout, which implies an empty queue
                 threading.Event().wait(POLL_S)
             return delivery
 
-        drain_before_closing(portal, queue._client.backend)
-        return Entering(portal, make, BlockingJob, partial(EnteredClaim, here=self._client.binding.current().here))
+        drain_before_closing(portal, source.client.backend)
+        here = binding_of(self._client).current().here
+        return Entering(portal, make, BlockingJob, partial(EnteredClaim, here=here))
 
     def consume(self, function: Callable[[BlockingJob], object]) -> BlockingConsumer:
         """Add a consumer, which calls `function` with one job at a time, in the background.
@@ -139,12 +152,13 @@ class BlockingWorkQueue(Adapter[WorkQueue]):
 
         Each job runs in a worker thread. An async function runs there under asyncio.
         """
-        called, portal = JobFunction(function, has_own_loop=True, is_consumer=True), self.portal
-        drain_before_closing(portal, self.inner._client.backend)
+        called = JobFunction(function, has_own_loop=True, is_consumer=True)
+        portal = self._portal
+        source = source_of(self._inner)
+        drain_before_closing(portal, source.client.backend)
         portal.keep_open()
-        return BlockingConsumer(
-            portal, run_on_thread(portal, partial(self.inner._consume, called, partial(BlockingJob, portal)))
-        )
+        consumer = run_on_thread(portal, partial(start_consumer, source, called, partial(BlockingJob, portal)))
+        return BlockingConsumer(portal, consumer)
 
     enqueue_op = on_thread(WorkQueue.enqueue_op)
     count = blocking(WorkQueue.count)

@@ -10,8 +10,12 @@ from trimaran_client.blocking.acquisitions import acquiring, releasing
 from trimaran_client.blocking.adapters import (
     Adapter,
     ContextAdapter,
+    adapted,
+    binding_of,
     blocking,
+    inner_of,
     on_thread,
+    portal_of,
 )
 from trimaran_client.blocking.callbacks import call_with
 from trimaran_client.blocking.client import BlockingClient
@@ -43,7 +47,7 @@ class BlockingBarrier(Adapter[Barrier]):
 
     def __init__(self, client: BlockingClient, name: KeyLike) -> None:
         check_blocking(client)
-        self.binding = client.binding.view(lambda inner: Barrier(inner, name))
+        self._binding = binding_of(client).view(lambda inner: Barrier(inner, name))
 
     hold = acquiring(Barrier.hold)
     release = releasing(Barrier.release)
@@ -62,7 +66,7 @@ class BlockingDoubleBarrier(ContextAdapter[DoubleBarrier], Adapter[DoubleBarrier
 
     def __init__(self, session: BlockingSession, name: KeyLike, count: int) -> None:
         check_blocking(session)
-        super().__init__(session.portal, DoubleBarrier(session.inner, name, count))
+        super().__init__(portal_of(session), DoubleBarrier(inner_of(session), name, count))
 
     enter = acquiring(DoubleBarrier.enter)
     leave = releasing(DoubleBarrier.leave, waits_for_others=True)
@@ -108,12 +112,12 @@ def stm_blocking(
     keys = tuple(prefetch)
 
     async def run(attempt: Callable[[Transaction], Awaitable[T]]) -> T:
-        return await stm(client.inner, attempt, isolation=isolation, prefetch=keys, attempts_max=attempts_max)
+        return await stm(inner_of(client), attempt, isolation=isolation, prefetch=keys, attempts_max=attempts_max)
 
     def attempt(txn: Transaction) -> T:
-        return function(BlockingTransaction(client.portal, txn))
+        return function(BlockingTransaction(portal_of(client), txn))
 
-    return call_with(client.portal, run, attempt)
+    return call_with(portal_of(client), run, attempt)
 
 
 def ordered_blocking(client: BlockingClient) -> BlockingClient:
@@ -126,7 +130,7 @@ def ordered_blocking(client: BlockingClient) -> BlockingClient:
     A read raises OrderingViolation if no member has caught up.
     """
     check_blocking(client)
-    return BlockingClient.of(client.binding.view(ordered))
+    return adapted(BlockingClient, binding_of(client).view(ordered))
 
 
 def traced_blocking(client: BlockingClient, provider: TracerProvider | None = None) -> BlockingClient:
@@ -138,7 +142,7 @@ def traced_blocking(client: BlockingClient, provider: TracerProvider | None = No
     Without a `provider`, it uses the program's global one. Raises ImportError without the extra `otel`.
     """
     check_blocking(client)
-    return BlockingClient.of(client.binding.view(lambda inner: traced(inner, provider)))
+    return adapted(BlockingClient, binding_of(client).view(lambda inner: traced(inner, provider)))
 
 
 def save_snapshot_blocking(
@@ -161,9 +165,9 @@ def save_snapshot_blocking(
     """
     check_blocking(client)
     return call_in(
-        client.portal,
+        portal_of(client),
         save_snapshot,
-        client.inner,
+        inner_of(client),
         path,
         endpoint=endpoint,
         progress=progress,

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Mapping
 from functools import partial, wraps
 from typing import ParamSpec, cast
 
-from trimaran_client.blocking.adapters import run_on_thread
+from trimaran_client.blocking.adapters import adapted, run_on_thread
 from trimaran_client.blocking.binding import Binding
 from trimaran_client.blocking.client import OpenClient
 from trimaran_client.blocking.direct import OwnSocket
@@ -34,7 +34,7 @@ class BlockingRemoteClient(OpenClient):
 
     @property
     def _remote(self) -> RemoteClient:
-        return cast(RemoteClient, self.inner)
+        return cast(RemoteClient, self._inner)
 
     @property
     def endpoints(self) -> tuple[str, ...]:
@@ -48,15 +48,15 @@ class BlockingRemoteClient(OpenClient):
 
     def set_endpoints(self, endpoints: str | Iterable[str]) -> None:
         """Use these endpoints from now on. Raises RuntimeError for a shared store."""
-        run_on_thread(self.portal, partial(self._remote.set_endpoints, endpoints))
+        run_on_thread(self._portal, partial(self._remote.set_endpoints, endpoints))
 
     def sync(self) -> tuple[str, ...]:
         """Use the cluster's current voting members as endpoints from now on. Raises RuntimeError for a shared store."""
-        return call_in(self.portal, self._remote.sync)
+        return call_in(self._portal, self._remote.sync)
 
 
 def open_in_thread(opening: connect) -> BlockingRemoteClient:
-    return BlockingRemoteClient.of(_bind(opening))
+    return adapted(BlockingRemoteClient, _bind(opening))
 
 
 def _bind(opening: connect) -> Binding[Client]:

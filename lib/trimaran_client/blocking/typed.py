@@ -6,14 +6,22 @@ from datetime import timedelta
 from functools import partial
 from typing import Any, TypeVar
 
-from trimaran_client.blocking.adapters import Adapter, Forwarded, IteratorAdapter, same_as
+from trimaran_client.blocking.adapters import (
+    Adapter,
+    Forwarded,
+    IteratorAdapter,
+    adapted,
+    binding_of,
+    call_through,
+    same_as,
+)
 from trimaran_client.blocking.binding import Binding
 from trimaran_client.blocking.blocks import Entering
 from trimaran_client.blocking.followers import FollowerBinding, ValueAdapter
 from trimaran_client.blocking.pulling import PullEvents
 from trimaran_client.blocking.waiting import call_in
 from trimaran_client.client import Client
-from trimaran_client.codec import Codec, decoded
+from trimaran_client.codec import Codec, codec_of, decoded
 from trimaran_client.following.live import Live
 from trimaran_client.requests import KeyLike
 from trimaran_client.threads.portal import Portal
@@ -26,13 +34,14 @@ V = TypeVar("V")
 class BlockingTypedWatch(IteratorAdapter[TypedEvent[V]], Adapter[TypedWatch[V]]):
     def __init__(self, portal: Portal[Any], inner: TypedWatch[V]) -> None:
         super().__init__(portal, inner)
-        self._items = self._events = PullEvents(portal, partial(_step, inner), inner.next_revision)
+        self._events = PullEvents(portal, partial(_step, inner), inner.next_revision)
+        self._items = self._events
 
     def _take(self, taken: list[tuple[TypedEvent[V] | Exception, int]], timeout_s: float | None) -> TypedEvent[V]:
         self._events.take(taken, timeout_s)
         step = taken[0][0]
         if isinstance(step, Exception):
-            taken.clear()
+            taken.clear()  # or it would be put back, and raised again
             raise step
         return step
 
@@ -54,7 +63,7 @@ class BlockingLive(ValueAdapter[V, Live[V]]):
 
     @property
     def value(self) -> V:
-        bound: Binding[Live[V]] = self.binding.current()
+        bound: Binding[Live[V]] = self._binding.current()
         bound.portal.check_open()
         return bound.inner.value
 
@@ -68,20 +77,23 @@ class BlockingCodecView(Adapter[CodecView[V]]):
     """
 
     def __init__(self, client: Adapter[Client], codec: Codec[V] | type[V]) -> None:
-        self.binding = client.binding.view(lambda inner: CodecView(inner, codec))
-        self._client, self._codec = client, self.inner._codec
+        self._codec: Codec[V] = codec_of(codec)
+        self._binding = binding_of(client).view(partial(CodecView, codec=self._codec))
+        self._client = client
         self._is_thread_safe = type(self._codec).__module__ == Codec.__module__
 
     @same_as(CodecView.get)
     def get(self, key: KeyLike) -> V | None:
         if not self._is_thread_safe:
-            return call_in(self.portal, self.inner.get, key)
-        kv = self._client.run(Client.get, key)
-        return None if kv is None else decoded(self._codec, kv)
+            return call_in(self._portal, self._inner.get, key)
+        kv = call_through(self._client, Client.get, key)
+        if kv is None:
+            return None
+        return decoded(self._codec, kv)
 
     @same_as(CodecView.get_prefix)
     def get_prefix(self, prefix: KeyLike) -> dict[bytes, V]:
-        return call_in(self.portal, self.inner.get_prefix, prefix)
+        return call_in(self._portal, self._inner.get_prefix, prefix)
 
     def put(self, key: KeyLike, value: V, *, lease: int = 0, ttl_s: int | timedelta | None = None) -> PutResult:
         """Store an object. `lease` and `ttl_s` are as for the store's `put`.
@@ -90,7 +102,7 @@ class BlockingCodecView(Adapter[CodecView[V]]):
         >>> store.get("ports").value
         b'[80,443]'
         """
-        return call_in(self.portal, self.inner.put, key, value, lease=lease, ttl_s=ttl_s)
+        return call_in(self._portal, self._inner.put, key, value, lease=lease, ttl_s=ttl_s)
 
     def put_if_missing(self, key: KeyLike, value: V, *, lease: int = 0, ttl_s: int | timedelta | None = None) -> bool:
         """Store an object unless `key` exists, and return whether it was written.
@@ -98,11 +110,11 @@ class BlockingCodecView(Adapter[CodecView[V]]):
         >>> store.typed(str).put_if_missing("seats/1A", "ada")
         True
         """
-        return call_in(self.portal, self.inner.put_if_missing, key, value, lease=lease, ttl_s=ttl_s)
+        return call_in(self._portal, self._inner.put_if_missing, key, value, lease=lease, ttl_s=ttl_s)
 
     @same_as(CodecView.increment)
     def increment(self, key: KeyLike, by: int = 1, *, ttl_s: int | timedelta | None = None) -> int:
-        return call_in(self.portal, self.inner.increment, key, by, ttl_s=ttl_s)
+        return call_in(self._portal, self._inner.increment, key, by, ttl_s=ttl_s)
 
     def compare_and_set(self, key: KeyLike, expected: V | None, value: V) -> bool:
         """Write `value` only if the key's value equals `expected`, and return whether it did. None stands for a missing key.
@@ -114,25 +126,25 @@ class BlockingCodecView(Adapter[CodecView[V]]):
         It compares decoded values, so the formatting of the stored one does not matter. The key keeps its
         lease.
         """
-        return call_in(self.portal, self.inner.compare_and_set, key, expected, value)
+        return call_in(self._portal, self._inner.compare_and_set, key, expected, value)
 
     @same_as(CodecView.delete)
     def delete(self, key: KeyLike) -> DeleteResult:
-        return call_in(self.portal, self.inner.delete, key)
+        return call_in(self._portal, self._inner.delete, key)
 
     @same_as(CodecView.delete_prefix)
     def delete_prefix(self, prefix: KeyLike) -> DeleteResult:
-        return call_in(self.portal, self.inner.delete_prefix, prefix)
+        return call_in(self._portal, self._inner.delete_prefix, prefix)
 
     @same_as(CodecView.watch)
     def watch(self, key: KeyLike, *, start_revision: int = 0) -> Entering[BlockingTypedWatch[V]]:
-        make = partial(self.inner.watch, key, start_revision=start_revision)
-        return Entering(self.portal, make, BlockingTypedWatch[V])
+        make = partial(self._inner.watch, key, start_revision=start_revision)
+        return Entering(self._portal, make, BlockingTypedWatch[V])
 
     @same_as(CodecView.watch_prefix)
     def watch_prefix(self, prefix: KeyLike, *, start_revision: int = 0) -> Entering[BlockingTypedWatch[V]]:
-        make = partial(self.inner.watch_prefix, prefix, start_revision=start_revision)
-        return Entering(self.portal, make, BlockingTypedWatch[V])
+        make = partial(self._inner.watch_prefix, prefix, start_revision=start_revision)
+        return Entering(self._portal, make, BlockingTypedWatch[V])
 
     def live(self, key: KeyLike, *, default: V | None = None) -> BlockingLive[V]:
         """Follow one key, such as your settings, so that `value` always has its latest valid value without a call.
@@ -146,4 +158,4 @@ class BlockingCodecView(Adapter[CodecView[V]]):
         key has the value `default`. At the start, an invalid value raises the codec's error, and a missing
         key without a default raises KeyError. Later, these are logged, and the last valid value stays.
         """
-        return BlockingLive.of(FollowerBinding(self.binding, lambda view: view.live(key, default=default)))
+        return adapted(BlockingLive, FollowerBinding(self._binding, lambda view: view.live(key, default=default)))

@@ -32,8 +32,8 @@ class BlockingRevert(Adapter[Revert]):
 
     def steps(self) -> Iterator[RevertStep]:
         """The preview key by key, in key order."""
-        return self.inner.steps()
+        return self._inner.steps()
 
     def apply(self, on_progress: Callable[[RevertResult], None] | None = None) -> RevertResult:
         """Same as Revert.apply: makes the writes of the preview."""
-        return self.run(Revert.apply, on_progress)
+        return self._run(Revert.apply, on_progress)

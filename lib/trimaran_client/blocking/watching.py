@@ -42,7 +42,8 @@ class BlockingWatch(IteratorAdapter[Event], Adapter[Watch]):
 
     def __init__(self, portal: Portal[Any], inner: Watch) -> None:
         super().__init__(portal, inner)
-        self._items = self._events = PullEvents(portal, inner.next_steps, inner.next_revision)
+        self._events = PullEvents(portal, inner.next_steps, inner.next_revision)
+        self._items = self._events
         self._batches = Pull(portal, inner.next_batch)
         self._reads_events = False
 
@@ -53,7 +54,9 @@ class BlockingWatch(IteratorAdapter[Event], Adapter[Watch]):
 
     @property
     def next_revision(self) -> int:
-        return self._events.next_revision if self._reads_events else self.inner.next_revision
+        if self._reads_events:  # the async watch is ahead, by the events that wait for a thread
+            return self._events.next_revision
+        return self._inner.next_revision
 
     def next_batch(self, timeout_s: float | timedelta | None = None) -> WatchBatch:
         """Raises TimeoutError after `timeout_s`, without losing a batch."""

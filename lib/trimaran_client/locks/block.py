@@ -20,7 +20,8 @@ from trimaran_client import lease_expiry
 from trimaran_client.backend import Backend
 from trimaran_client.closing import Life, life_of
 from trimaran_client.locks.claim_request import NO_ATTEMPT
-from trimaran_client.locks.session import BaseSession, SessionClient
+from trimaran_client.locks.inner_session import InnerSession
+from trimaran_client.locks.session import SessionClient, inner_session
 from trimaran_client.locks.spare_leases import UNWATCHED_S, ReusableLease, spare_lease
 
 T = TypeVar("T")
@@ -29,49 +30,72 @@ T = TypeVar("T")
 class ClaimBlock(AbstractAsyncContextManager[T], Generic[T]):
     #: What a thread has tried before `__aenter__` or `__aexit__`.
     attempt = NO_ATTEMPT
-    session: BaseSession | None = None
-    _spare: ReusableLease | None = None
+    session: InnerSession | None = None
+    #: The session's lease, if an earlier block has passed that on.
+    spare: ReusableLease | None = None
 
     def __init__(self, client: SessionClient, ttl_s: int, timeout_s: float | None) -> None:
-        self.client, self._ttl_s, self.timeout_s = client, ttl_s, timeout_s
+        self.client = client
+        self.timeout_s = timeout_s
+        self._ttl_s = ttl_s
 
     @abstractmethod
-    async def enter_directly(self, session: BaseSession, backend: Backend) -> T | None:
+    async def enter_directly(self, session: InnerSession, backend: Backend) -> T | None:
         """Try once, after `borrow_lease`. Returns the block's value if the claim is held."""
 
     @abstractmethod
     async def exit_directly(self, backend: Backend) -> bool:
         """Try once to end a block without an exception. Returns whether only its session is left to close."""
 
-    def borrow_lease(self, life: Life) -> BaseSession | None:
+    def borrow_lease(self, life: Life) -> InnerSession | None:
         """Open a session on a spare lease of that event loop, if there is one."""
         while lease := spare_lease(self.client.backend, self._ttl_s, life):
-            (session := self.client.session(ttl_s=self._ttl_s))._open_on(lease, life)
-            self._spare, self.session = lease, session  # first, so that no interruption can lose the lease
-            if lease.take(session):
+            session = self._new_session()
+            session.open_on(lease, life)
+            # Record both before taking the lease, so that no interruption can lose it.
+            self.spare = lease
+            self.session = session
+            if lease.take(session):  # another thread, or its keeper, may have been faster
                 return session
-        self._spare = self.session = None
+        self.spare = None
+        self.session = None
         return None
 
-    async def _open_session(self, *, may_borrow: bool = True) -> BaseSession:
-        if session := self.session or (may_borrow and self.borrow_lease(life_of(self.client.backend))):
-            return session
-        session = self.client.session(ttl_s=self._ttl_s)
-        session._lease = lease = ReusableLease(self.client.backend, self._ttl_s)
+    async def open_session(self, *, may_borrow: bool = True) -> InnerSession:
+        if self.session is not None:  # a thread has opened it
+            return self.session
+        if may_borrow:
+            borrowed = self.borrow_lease(life_of(self.client.backend))
+            if borrowed is not None:
+                return borrowed
+        session = self._new_session()
+        lease = ReusableLease(self.client.backend, self._ttl_s)
+        session.lease = lease
         lease.take(session)
-        self._spare, self.session = None, await session.__aenter__()
+        await session.open()
+        self.spare = None
+        self.session = session
         return session
+
+    def _new_session(self) -> InnerSession:
+        return inner_session(self.client.session(ttl_s=self._ttl_s))
 
     def watch_later(self, in_loop: Callable[[Callable[[], None]], None]) -> None:
         """Have the session's tasks started if the block lasts. `in_loop` calls a function in the client's event loop."""
-        if (lease := self._spare) and (session := self.session):
-            lease.keeper.unwatched[session._start_tasks] = lease_expiry.now() + UNWATCHED_S
-            if not lease.is_usable:  # its keeper may have ended
-                self.cancel_watch()
-                in_loop(session._start_tasks)
-            elif not lease.keeper.is_polling:
-                in_loop(lease.keeper.wake)
+        lease = self.spare
+        session = self.session
+        if lease is None or session is None:  # a session on a new lease has started its tasks
+            return
+        lease.keeper.unwatched[session.start_tasks] = lease_expiry.now() + UNWATCHED_S
+        if not lease.is_usable:  # its keeper may have ended
+            self.cancel_watch()
+            in_loop(session.start_tasks)
+        elif not lease.keeper.is_polling:
+            in_loop(lease.keeper.wake)
 
     def cancel_watch(self) -> bool:
         """Undo `watch_later`. False if it is too late."""
-        return bool(self._spare and self.session and self._spare.keeper.unwatched.pop(self.session._start_tasks, 0))
+        if self.spare is None or self.session is None:
+            return False
+        due_at = self.spare.keeper.unwatched.pop(self.session.start_tasks, None)
+        return due_at is not None

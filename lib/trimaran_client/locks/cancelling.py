@@ -34,29 +34,40 @@ class _Cancellation:
         self.requests: set[object] = set()
         #: Once it is sent: the task's count of cancellations before that.
         self.count_before: int | None = None
+        #: The lowest count of cancellations with which one of those blocks was entered.
+        self._count_on_entry = 0
+        #: The errors that the task had when it was sent.
+        self._held_before: list[BaseException] = []
         self._has_interrupted_clean_up = False
         self._message = f"cancelled by cancel_on_loss {id(self):x}"
 
     def request(self, block: object, count: int) -> None:
-        self._count_on_entry: int = min(count, self._count_on_entry) if self.requests else count
+        if not self.requests or count < self._count_on_entry:
+            self._count_on_entry = count
         self._defer_until = self.task.get_loop().time() + _DEFER_S
         self.requests.add(block)
         # From a callback, the task is suspended, and so cannot leave the block before the cancellation arrives.
         self.task.get_loop().call_soon(self._send, count, _CHECK_S)
 
     def _send(self, count: int, check_s: float) -> None:
-        if not self.requests or self.count_before is not None:
+        if not self.requests or self.count_before is not None:  # its blocks have ended, or it was sent already
             return
         if self.task.cancelling() != count:  # let any other cancellation arrive first, or asyncio would merge the two
             self.task.get_loop().call_soon(self._send, self.task.cancelling(), check_s)
             return
-        loop, held = self.task.get_loop(), list(_held_by(self.task))
-        if count > self._count_on_entry + 1 and any(map(_is_cancellation, held)) and loop.time() < self._defer_until:
-            # A timeout and a stale count look like a timeout merged with the program's cancellation, until it has ended.
+        loop = self.task.get_loop()
+        held = list(_held_by(self.task))
+        # One more than on entry may be a stale count. With two more, a timeout and a stale count look like a timeout
+        # merged with the program's cancellation, until its clean-up has ended.
+        is_ambiguous = count > self._count_on_entry + 1 and any(map(_is_cancellation, held))
+        if is_ambiguous and loop.time() < self._defer_until:
             loop.call_later(_CHECK_S / 100, self._send, -1, check_s)
             return
-        self.count_before, self._held_before = count, held
-        counts = {task: task.cancelling() for task in asyncio.all_tasks()} if count else {}
+        self.count_before = count
+        self._held_before = held
+        counts = {}
+        if count:  # only then can another cancellation's clean-up be running
+            counts = {task: task.cancelling() for task in asyncio.all_tasks()}
         self.task.cancel(self._message)  # asyncio passes it on to the tasks that this one awaits
         reached = [task for task, before in counts.items() if task.cancelling() > before]
         self._has_interrupted_clean_up = any(_is_cancellation(each) for task in reached for each in _held_by(task))
@@ -84,9 +95,14 @@ class _Cancellation:
         if self.requests or self.count_before is None:
             return False
         self._check.cancel()
-        count, count_before, self.count_before = self.task.uncancel(), self.count_before, None
+        count = self.task.uncancel()
+        count_before = self.count_before
+        self.count_before = None
+        if count <= count_on_entry:  # nothing else has cancelled the task since the block began
+            return True
+        # The count may be stale, so only these signs show a cancellation that the program still expects.
         is_another = isinstance(error, asyncio.CancelledError) and not self._has_caused(error)
-        return count <= count_on_entry or not (count > count_before or is_another or self._has_interrupted_clean_up)
+        return not (count > count_before or is_another or self._has_interrupted_clean_up)
 
 
 def _is_cancellation(error: BaseException) -> bool:
@@ -109,15 +125,20 @@ def _held_by(task: asyncio.Task[Any]) -> Iterator[BaseException]:
 @contextmanager
 def cancellable_once(on_cancelled: Callable[[], None]) -> Iterator[Callable[[], None]]:
     """Gives the function that cancels the block. `on_cancelled` is called at its end, unless it raises another error."""
-    task, outer, block = asyncio.current_task(), _CURRENT.get(), object()
+    task = asyncio.current_task()
     assert task is not None
-    shared = outer if outer and outer.task is task and outer.count_before is None else _Cancellation(task)
+    block = object()
+    outer = _CURRENT.get()
+    # A child task inherits the variable, and clean-up code needs a cancellation that is not spent yet.
+    can_share = outer is not None and outer.task is task and outer.count_before is None
+    shared = outer if outer and can_share else _Cancellation(task)
     count = task.cancelling()
     _CURRENT.set(shared)
     try:
         yield partial(shared.request, block, count)
     except BaseException as error:
-        if not (shared.withdraw(block, count, error) and isinstance(error, asyncio.CancelledError)):
+        ends_here = shared.withdraw(block, count, error)
+        if not (ends_here and isinstance(error, asyncio.CancelledError)):
             raise
         on_cancelled()
     else:

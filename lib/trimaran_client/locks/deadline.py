@@ -35,7 +35,9 @@ def is_claim(kv: KeyValue) -> bool:
 
 def responding_s(timeout_s: float | None) -> float:
     """How long a call may take that stops waiting after `timeout_s`."""
-    return inf if timeout_s is None else max(timeout_s + GRACE_S, WAIT_DEADLINE_S_MIN)
+    if timeout_s is None:
+        return inf
+    return max(timeout_s + GRACE_S, WAIT_DEADLINE_S_MIN)
 
 
 def responding_within(
@@ -50,7 +52,9 @@ def responding_within(
 
 def wait_end(timeout_s: float | None) -> float:
     """When to stop waiting, by the loop's clock: soon enough to leave the grace period before the deadline."""
-    return inf if timeout_s is None else anyio.current_time() + min(timeout_s, left_s() - GRACE_S)
+    if timeout_s is None:
+        return inf
+    return anyio.current_time() + min(timeout_s, left_s() - GRACE_S)
 
 
 @contextmanager
@@ -80,6 +84,7 @@ async def waiting_for(timeout_s: float | None, what: str, client: BaseClient, pr
             else:
                 return
         except ApiError as error:
+            # The program expects a TimeoutError once its time is up, whatever else has gone wrong.
             is_late = anyio.current_time() >= ends_at and not isinstance(error, TimeoutError)
             if is_late and is_outage(client.backend, error):
                 raise CallTimeout(f"{what} within {timeout_s:g} s; {error}") from error
@@ -92,6 +97,10 @@ async def _holder(client: BaseClient, prefix: bytes) -> str:
         if not is_claim(first) and (first.value or first.key != prefix):  # a barrier's key needs no lease
             return f": it is blocked by {first.key!r}, which is not a lock's key"
         label = first.value.decode(errors="backslashreplace")
-        value = f" ({label if label.isprintable() else ascii(label)})" if label else ""
-        return f": lease {first.lease:x}{value} has held it since revision {first.create_revision}"
+        if not label.isprintable():  # it comes from another client, and may end up in a log
+            label = ascii(label)
+        holder = f"lease {first.lease:x}"
+        if label:
+            holder += f" ({label})"
+        return f": {holder} has held it since revision {first.create_revision}"
     return ""

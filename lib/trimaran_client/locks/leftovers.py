@@ -39,7 +39,9 @@ class Leftovers:
         self._busy: dict[bytes, set[object]] = {}
         self._watched: dict[bytes, anyio.CancelScope] = {}
         self._changed = Notifier()
-        self._has_ended = self._has_doubts = False
+        self._has_ended = False
+        #: Whether a request has ever had an unknown result. The lease must then be revoked, not reused.
+        self._has_doubts = False
 
     @property
     def may_exist(self) -> bool:
@@ -85,6 +87,7 @@ class Leftovers:
             except BaseException as error:
                 self._has_doubts = True
                 if isinstance(error, ApiError) and not (self._has_ended or isinstance(error, Stopped)):
+                    # Otherwise the key goes with its lease.
                     _warn(key, error)
                 raise
             finally:
@@ -94,7 +97,8 @@ class Leftovers:
 
     async def delete(self, key: bytes, create_revision: int) -> None:
         compare = [Key(key).create_revision == create_revision]
-        await self.deletion(key, partial(self._client.txn, compare=compare, success=[Delete(key)]))()
+        delete = self.deletion(key, partial(self._client.txn, compare=compare, success=[Delete(key)]))
+        await delete()
 
     def expect(self, key: bytes, lease_id: int) -> None:
         """A request that creates the key may still be applied."""
@@ -118,7 +122,7 @@ class Leftovers:
             while key in self._claimed:
                 await self._changed.wait()
             page = await read_again(self._client, fresh(Get(key)))
-            if key not in self._claimed and not self._has_ended:
+            if key not in self._claimed and not self._has_ended:  # either may have changed during the read
                 if page.kvs and page.kvs[0].lease == lease_id:
                     await self.delete(key, page.kvs[0].create_revision)
                 await until_put(self._client, key, page.revision + 1)

@@ -86,14 +86,18 @@ class Loss:
         """
         self.check()
         scope = anyio.CancelScope()
-        once = cancellable_once(lambda: self._raise_after(scope))
-        with once if in_asyncio_task() else nullcontext(scope.cancel) as cancel, scope:
+        cancellable: AbstractContextManager[Callable[[], None]]
+        if in_asyncio_task():
+            cancellable = cancellable_once(lambda: self._raise_after(scope))
+        else:
+            cancellable = nullcontext(scope.cancel)
+        with cancellable as cancel, scope:
             self._blocks[scope] = cancel
             try:
                 yield scope
             finally:
                 del self._blocks[scope]
-        if scope.cancelled_caught:
+        if scope.cancelled_caught:  # by the loss, or by the program, which has the scope too
             self.check()
 
     def _raise_after(self, scope: anyio.CancelScope) -> None:

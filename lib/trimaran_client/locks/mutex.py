@@ -1,6 +1,6 @@
 """A lock on a session: the client with the oldest key under the lock's name holds it.
 
-To acquire the lock "jobs", a client puts the key `jobs/{lease ID in hex}`, which is its claim (claim.py). If an older key
+To acquire the lock "jobs", a client puts the key `jobs/{lease ID in hex}`, which is its claim (inner_claim.py). If an older key
 exists there, it waits until the key just before its own is deleted, and then looks again. To release the lock, it deletes
 its key. If it dies, the end of its lease does that.
 
@@ -23,10 +23,12 @@ from trimaran_client.detached import undo_if_missed
 from trimaran_client.durations import seconds
 from trimaran_client.kinds import check_async
 from trimaran_client.lifetime import NotOpen
-from trimaran_client.locks.claim import Claim, Holder
+from trimaran_client.locks.claim import Holder
 from trimaran_client.locks.claim_request import Attempt, ClaimRequest, create, enter
 from trimaran_client.locks.deadline import waiting_for
-from trimaran_client.locks.session import BaseSession
+from trimaran_client.locks.inner_claim import InnerClaim
+from trimaran_client.locks.inner_session import InnerSession
+from trimaran_client.locks.session import BaseSession, inner_session
 from trimaran_client.locks.states import State
 from trimaran_client.named import Named
 from trimaran_client.requests import KeyLike, encode_key
@@ -44,7 +46,52 @@ def encode_label(label: str | None) -> bytes:
     """The value of a lock's key. By default, it names this machine and process."""
     if not isinstance(label, str | None):
         raise TypeError(f"label must be a str, got {type(label).__name__}")
-    return (SYSTEM.process_label() if label is None else label).encode(errors="backslashreplace")
+    if label is None:
+        label = SYSTEM.process_label()
+    return label.encode(errors="backslashreplace")
+
+
+class InnerMutex:
+    """A Mutex as the block of `client.lock` sees it (lock.py)."""
+
+    def __init__(self, session: InnerSession, name: bytes, label: bytes) -> None:
+        self.session = session
+        self.name = name
+        self.label = label
+        #: From its acquisition until its release.
+        self.claim: InnerClaim | None = None
+
+    @property
+    def what(self) -> str:
+        return f"lock {self.name.decode(errors='backslashreplace')}"
+
+    def new_request(self) -> ClaimRequest:
+        return ClaimRequest(self.session, self.name + b"/", self.label, LockLost, self.what)
+
+    async def acquire(self, request: ClaimRequest, timeout_s: float | None, earlier: Attempt | None = None) -> None:
+        """Continue from the claim's state until it is held."""
+        claim = request.claim
+        what = f"{self.what} was not acquired"
+        async with waiting_for(timeout_s, what, self.session.client, request.prefix) as ends_at:
+            if claim.state is State.CREATING:  # otherwise a thread has created the key
+                result = await create(claim, request.transaction(), earlier)
+                request.apply(result)
+            await claim.wait_or_leave(request.prefix, ends_at)
+            self.claim = claim
+
+    async def end_block(self, error: BaseException | None) -> None:
+        claim = self.claim
+        if claim is None:  # released in the block
+            return
+        try:
+            await claim.end_block(error)
+        finally:
+            if claim.is_leaving:  # otherwise it is kept for the next user of the lease
+                self.forget(claim)
+
+    def forget(self, claim: InnerClaim) -> None:
+        if self.claim is claim:  # another task may have acquired it since
+            self.claim = None
 
 
 class Mutex(Named, Holder):
@@ -58,12 +105,10 @@ class Mutex(Named, Holder):
     def __init__(self, session: BaseSession, name: KeyLike, *, label: str | None = None) -> None:
         check_async(session)
         self.session = session
-        self._label = encode_label(label)
-        self._prefix = encode_key(name) + b"/"
-        self._claim: Claim | None = None
+        self._inner = InnerMutex(inner_session(session), encode_key(name), encode_label(label))
 
     def _shown_name(self) -> bytes:
-        return self._prefix[:-1]
+        return self._inner.name
 
     async def __aenter__(self) -> Mutex:
         await self.acquire()
@@ -72,13 +117,7 @@ class Mutex(Named, Holder):
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        if (claim := self._claim) is None:
-            return  # released in the block
-        try:
-            await claim.end_block(error)
-        finally:
-            if claim.is_leaving:  # otherwise it is kept for the next user of the lease
-                self._forget(claim)
+        await self._inner.end_block(error)
 
     async def acquire(self, *, timeout_s: float | timedelta | None = None) -> None:
         """Wait until the lock is held, for code that cannot use a `with` block.
@@ -93,20 +132,8 @@ class Mutex(Named, Holder):
         before it returns, unless the server is slow.
         """
         self._check_not_held()
-        await self._acquire(self._new_request(), seconds(timeout_s))
+        await self._inner.acquire(self._inner.new_request(), seconds(timeout_s))
         undo_if_missed(self.release)
-
-    def _new_request(self) -> ClaimRequest:
-        return ClaimRequest(self.session, self._prefix, self._label, LockLost, self._what)
-
-    async def _acquire(self, request: ClaimRequest, timeout_s: float | None, earlier: Attempt | None = None) -> None:
-        """Continue from the claim's state until it is held."""
-        claim, what = request.claim, f"{self._what} was not acquired"
-        async with waiting_for(timeout_s, what, self.session.client, self._prefix) as ends_at:
-            if claim._state is State.CREATING:
-                request.apply(await create(claim, request.transaction(), earlier))
-            await claim._wait_or_leave(self._prefix, ends_at)
-            self._claim = claim
 
     async def try_acquire(self) -> bool:
         """Take the lock if it is free, and return whether it is held now.
@@ -118,11 +145,13 @@ class Mutex(Named, Holder):
         If another client holds it or waits for it, nothing is written.
         """
         self._check_not_held()
-        entered = await enter(self.session, self._prefix, self._label, LockLost, self._what, only_first=True)
+        inner = self._inner
+        prefix = inner.name + b"/"
+        entered = await enter(inner.session, prefix, inner.label, LockLost, inner.what, only_first=True)
         if entered is None:
             return False
-        await entered.claim._wait_or_leave(self._prefix, ends_at=inf)  # it is first already
-        self._claim = entered.claim
+        await entered.claim.wait_or_leave(prefix, ends_at=inf)  # it is first already
+        inner.claim = entered.claim
         undo_if_missed(self.release)
         return True
 
@@ -133,40 +162,42 @@ class Mutex(Named, Holder):
         as lost, and can be acquired again; the session keeps trying to delete its key.
         """
         claim = self._held()
-        claim._warn_if_lost()
+        claim.warn_if_lost()
         try:
             await claim.leave()
         except ApiError:
             raise  # it stays `acquired` and `lost`
         except BaseException:
-            self._forget(claim)
+            self._inner.forget(claim)
             raise
-        self._forget(claim)
+        self._inner.forget(claim)
 
     @property
     def acquired(self) -> bool:
         """Whether it was acquired and not released since, even if it is lost."""
-        return self._claim is not None
+        return self._inner.claim is not None
 
     @property
     def lost(self) -> bool:
         """Whether it was acquired and then lost. Compares the lease's deadline with the clock."""
-        return self._claim is not None and self._claim.lost
+        claim = self._inner.claim
+        return claim is not None and claim.lost
 
-    @property
-    def _what(self) -> str:
-        return f"lock {self._prefix[:-1].decode(errors='backslashreplace')}"
+    def _current(self) -> InnerClaim | None:
+        return self._inner.claim
 
-    def _held(self) -> Claim:
-        if self._claim is None:
-            raise NotOpen(f"{self._what} is not held: acquire it first, or use async with")
-        return self._claim
+    def _held(self) -> InnerClaim:
+        claim = self._inner.claim
+        if claim is None:
+            raise NotOpen(f"{self._inner.what} is not held: acquire it first, or use async with")
+        return claim
 
     def _check_not_held(self) -> None:
-        if self._claim is not None and not self._claim.is_leaving:
-            raise RuntimeError(f"{self._what} is already held and is not reentrant: release it first")
-        self._claim = None
+        claim = self._inner.claim
+        if claim is not None and not claim.is_leaving:
+            raise RuntimeError(f"{self._inner.what} is already held and is not reentrant: release it first")
+        self._inner.claim = None  # its release has failed
 
-    def _forget(self, claim: Claim) -> None:
-        if self._claim is claim:  # another task may have acquired it since
-            self._claim = None
+
+def inner_mutex(mutex: Mutex) -> InnerMutex:
+    return mutex._inner

@@ -16,7 +16,7 @@ Like ../threads/crossing.py, this takes no lock, because signal handlers and for
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from traceback import walk_stack
@@ -73,26 +73,35 @@ class OpenBlocks(Generic[B]):
         `blocks_loop` is true for a blocking lock that is entered in an event loop's thread. Its wait stops all tasks of that loop,
         so a block in any of them could never end.
         """
-        in_any_context = [(self, key) for key in list(self._open)] if blocks_loop else []
-        for blocks, key in (*_ENTERED.get(), *in_any_context):
+        candidates = list(_ENTERED.get())
+        if blocks_loop:
+            candidates += [(self, key) for key in list(self._open)]
+        for blocks, key in candidates:
             outer = blocks._get(key)
             if outer is None or outer.holder != new.holder or outer.process is not new.process:
                 continue
             would_hang = outer.target == new.target and not self._has_timeout
-            if blocks is self or (would_hang and any(frame is outer.frame for frame, _ in walk_stack(new.frame))):
+            if blocks is self or (would_hang and _encloses(outer.frame, new.frame)):
                 raise RuntimeError(f"{self._what} is already held by this thread or task, and is not reentrant")
-        for blocks, key in _THREAD.entered if blocks_loop and not self._has_timeout else ():
-            if (outer := blocks._get(key)) and outer.target == new.target and outer.process is new.process:
+        if blocks_loop and not self._has_timeout:
+            self._check_not_held_in_loop(new)
+
+    def _check_not_held_in_loop(self, new: OpenBlock[B]) -> None:
+        for blocks, key in _THREAD.entered:
+            outer = blocks._get(key)
+            if outer and outer.target == new.target and outer.process is new.process:
                 raise RuntimeError(
                     f"{self._what} is held in this event loop, which a wait would block forever: use an async client, "
                     "such as open_store, in async code"
                 )
 
     def add(self, opened: OpenBlock[B], *, blocks_loop: bool = False) -> None:
-        self._open[key := object()] = opened
-        _ENTERED.set((*(each for each in _ENTERED.get() if each[0]._get(each[1])), (self, key)))
+        key = object()
+        self._open[key] = opened
+        # An exit may come in another context or thread, so ended blocks are dropped here.
+        _ENTERED.set((*_still_open(_ENTERED.get()), (self, key)))
         if blocks_loop:
-            _THREAD.entered = (*(each for each in _THREAD.entered if each[0]._get(each[1])), (self, key))
+            _THREAD.entered = (*_still_open(_THREAD.entered), (self, key))
 
     def pop(self, holder: object, frame: FrameType) -> B:
         """Remove and return the block that an `__exit__` is ending.
@@ -105,12 +114,23 @@ class OpenBlocks(Generic[B]):
         found = {key: opened for key in list(self._open) if (opened := self._get(key))}
         own = [key for key in reversed(found) if found[key].frame is frame]
         own += [key for key in entered if key in found and found[key].holder == holder]
-        for key in own + sorted(found, key=lambda key: found[key].process.is_ancestor):
-            if opened := self._open.pop(key, None):
+        oldest_first = sorted(found, key=lambda key: found[key].process.is_ancestor)
+        for key in own + oldest_first:
+            opened = self._open.pop(key, None)
+            if opened is not None:  # otherwise another thread has just taken it
                 return opened.block
         raise RuntimeError(f"{self._what} was exited without being entered")
 
     def _get(self, key: object) -> OpenBlock[B] | None:
-        if (opened := self._open.get(key)) and opened.is_abandoned():
+        opened = self._open.get(key)
+        if opened and opened.is_abandoned():  # its thread was interrupted, and will not exit it
             self._open.pop(key, None)
         return self._open.get(key)
+
+
+def _still_open(entered: Iterable[tuple[OpenBlocks[Any], object]]) -> list[tuple[OpenBlocks[Any], object]]:
+    return [(blocks, key) for blocks, key in entered if blocks._get(key)]
+
+
+def _encloses(outer: FrameType, inner: FrameType) -> bool:
+    return any(frame is outer for frame, _ in walk_stack(inner))

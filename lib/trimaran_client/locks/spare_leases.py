@@ -54,7 +54,10 @@ class ReusableLease(HeldLease):
         life = life_of(self._backend)
         # In the last stage of a close, nothing would stop a new keeper.
         may_be_reused = self.pool is not None and life.tasks_end_at == inf
-        if may_be_reused and _note_use(life, self.ttl_s, began):
+        if not may_be_reused:
+            return self
+        follows_quickly = _note_use(life, self.ttl_s, began)
+        if follows_quickly:
             self._retires_at = began + _reuse_s(self.ttl_s)
             self.keeper = _keeper_of(life) or LeaseKeeper(life)
             self.keeper.retire_after(self, self._retires_at - lease_expiry.now())
@@ -77,6 +80,10 @@ class ReusableLease(HeldLease):
 
     def retire(self) -> None:
         self._retires_at = -inf
+
+    async def revoke_idle(self) -> None:
+        with anyio.move_on_after(GRACE_S), suppress(ApiError):  # it has no keys, and expires anyway
+            await self._held().stop(revoke=True)
 
 
 class LeaseKeeper:
@@ -126,7 +133,8 @@ class LeaseKeeper:
                 with anyio.CancelScope(deadline=min(poll_at, self._retiring[0][0])) as self._sleeping:
                     await anyio.sleep_forever()
                 self._retire_due(revocations)
-                self._watch_due(lease_expiry.now() if self._retiring else inf)
+                is_ending = not self._retiring  # then no claim can be left for later
+                self._watch_due(inf if is_ending else lease_expiry.now())
                 if anyio.current_time() >= poll_at:
                     self.is_polling = False  # first, so that a thread that adds a claim now wakes this task
                     self.is_polling = bool(self.unwatched)
@@ -141,16 +149,19 @@ class LeaseKeeper:
 
     def _retire_due(self, revocations: Tasks) -> None:
         while self._retiring and self._retiring[0][0] <= anyio.current_time():
-            (lease := heapq.heappop(self._retiring)[2]).retire()
+            _, _, lease = heapq.heappop(self._retiring)
+            lease.retire()
             self.idle.get(lease.pool, {}).pop(lease, None)
             if not self.idle.get(lease.pool):
                 self.idle.pop(lease.pool, None)
-            if lease.take(self):
-                revocations.start_soon(_revoke_idle, lease)
+            if lease.take(self):  # otherwise its user revokes it
+                revocations.start_soon(lease.revoke_idle)
 
     def _watch_due(self, now: float) -> None:
         for start, due_at in self.unwatched.copy().items():
-            if due_at <= now and self.unwatched.pop(start, None) is not None:
+            if due_at > now:
+                continue
+            if self.unwatched.pop(start, None) is not None:  # otherwise its block has just ended
                 start()
 
 
@@ -161,26 +172,28 @@ def _keeper_of(life: Life) -> LeaseKeeper | None:
 def spare_lease(backend: Backend, ttl_s: int, life: Life) -> ReusableLease | None:
     """Find an idle lease of the client in that event loop. The caller must still `take` it."""
     keeper = _keeper_of(life)
+    if keeper is None:
+        return None
     with suppress(KeyError):  # none is left
-        while keeper:
-            if (lease := keeper.idle[_pool(backend, ttl_s)].popitem()[0]).is_usable:
+        while True:
+            lease, _ = keeper.idle[_pool(backend, ttl_s)].popitem()
+            if lease.is_usable:
                 _note_use(life, lease.ttl_s, lease_expiry.now())
                 return lease
     return None
 
 
-async def _revoke_idle(lease: ReusableLease) -> None:
-    with anyio.move_on_after(GRACE_S), suppress(ApiError):  # it has no keys, and expires anyway
-        await lease._held().stop(revoke=True)
-
-
 def _without_namespaces(backend: Backend) -> Backend:
-    return _without_namespaces(backend.inner) if type(backend) is NamespaceBackend else backend
+    while type(backend) is NamespaceBackend:
+        backend = backend.inner
+    return backend
 
 
 def _pool(backend: Backend, ttl_s: int) -> Hashable:
     """Identifies the uses that can share a lease. None with metadata, which may name another user."""
-    return None if CALL_METADATA.get() else (id(_without_namespaces(backend)), ttl_s, backend.generation)
+    if CALL_METADATA.get():
+        return None
+    return id(_without_namespaces(backend)), ttl_s, backend.generation
 
 
 def _reuse_s(ttl_s: int) -> float:

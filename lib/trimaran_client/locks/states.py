@@ -1,4 +1,4 @@
-"""The states of a claim (claim.py): a lock, a permit, a leadership, a job or a periodic run. Pure.
+"""The states of a claim (inner_claim.py): a lock, a permit, a leadership, a job or a periodic run. Pure.
 
 A lock goes through CREATING, WAITING, HELD, RELEASING and RELEASED. The other states are for acknowledging a job.
 

@@ -53,15 +53,15 @@ async def until_deleted(client: BaseClient, kv: KeyValue, revision: int, ends_at
 
 def warn_of_ordinary_key(earlier: RangePage, prefix: bytes, ends_at: float) -> bool:
     """Returns whether it has warned. A call that will not wait raises its own error instead."""
+    if anyio.current_time() >= ends_at:
+        return False
     for kv in earlier:
-        if not is_claim(kv) and anyio.current_time() < ends_at:
+        if not is_claim(kv):
             text = "waiting for the deletion of %r, which is not a lock's key: every key under %r counts as a holder"
             LOG.warning(text + ". Give locks a prefix of their own, such as locks/", kv.key, prefix)
             return True
-        if (
-            kv.key.removeprefix(prefix).rpartition(b"/")[0] not in (b"", b"read", b"write")
-            and anyio.current_time() < ends_at
-        ):
+        folder = kv.key.removeprefix(prefix).rpartition(b"/")[0]
+        if folder not in (b"", b"read", b"write"):  # a read-write lock has those two
             LOG.warning(
                 "waiting for %r, which belongs to another lock under %r: do not nest their names", kv.key, prefix
             )
@@ -84,7 +84,8 @@ async def until_first(
         request = replace(request, max_mod_revision=revision - 1)
     has_warned = False
     while page := await read_again(client, request):
-        has_warned = has_warned or warn_of_ordinary_key(page, prefix, ends_at)
+        if not has_warned:
+            has_warned = warn_of_ordinary_key(page, prefix, ends_at)
         await until_deleted(client, page.kvs[0], page.revision, ends_at)
 
 
@@ -94,7 +95,8 @@ async def until_put(client: BaseClient, key: bytes, revision: int, ends_at: floa
         while True:
             try:
                 async with outlasting(client.watch(key, start_revision=revision, deletes=False)) as watch:
-                    return (await anext(watch)).revision
+                    event = await anext(watch)
+                    return event.revision
             except WatchCompacted:
                 page = await read_again(client, fresh(Get(key)))
                 if page.kvs and page.kvs[0].mod_revision >= revision:

@@ -7,7 +7,7 @@ from datetime import timedelta
 from typing import TypeVar
 
 from trimaran_client.background.calling import JobFunction
-from trimaran_client.background.handle import Handle
+from trimaran_client.background.handle import Handle, workers_of
 from trimaran_client.closing import checked_stop_timeout
 from trimaran_client.durations import whole_seconds
 from trimaran_client.forking import Process
@@ -52,15 +52,10 @@ class PeriodicJob(Named, Handle):
 
     def start(self, function: F) -> F:
         """Take part in the job, in the background, until `stop` or until the client closes. Returns `function`."""
-        self._start(JobFunction(function, has_own_loop=False))
+        start_job(self, JobFunction(function, has_own_loop=False))
         return function
 
     __call__ = start
-
-    def _start(self, function: JobFunction) -> None:
-        if (earlier := self._workers.get(Process.current)) and not earlier.ended.is_set():
-            raise RuntimeError("the periodic job is already started: each function needs a job with its own name")
-        self._workers[Process.current] = Worker(self._settings, function)
 
     async def last_run(self) -> LastRun | None:
         """Read the record of the latest run, in any process; None before the first. Raises ValueError if it is damaged.
@@ -70,3 +65,15 @@ class PeriodicJob(Named, Handle):
         """
         stored, holder, _ = await self._settings.read()
         return Record.decode(stored.value).last_run(holder.create_revision if holder else None) if stored else None
+
+
+def settings_of(job: PeriodicJob) -> JobSettings:
+    return job._settings
+
+
+def start_job(job: PeriodicJob, function: JobFunction) -> None:
+    workers = workers_of(job)
+    earlier = workers.get(Process.current)
+    if earlier and not earlier.ended.is_set():
+        raise RuntimeError("the periodic job is already started: each function needs a job with its own name")
+    workers[Process.current] = Worker(job._settings, function)

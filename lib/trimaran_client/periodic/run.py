@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from datetime import datetime
 
-from trimaran_client.locks.claim import Claim
+from trimaran_client.locks.inner_claim import InnerClaim
 from trimaran_client.requests import Compare
 
 
@@ -16,7 +16,7 @@ class Run:
         held, fencing_token: those of the run's lock.
     """
 
-    def __init__(self, claim: Claim, due_at: datetime) -> None:
+    def __init__(self, claim: InnerClaim, due_at: datetime) -> None:
         self._claim = claim
         self.due_at = due_at
         self.fencing_token = claim.fencing_token

@@ -6,7 +6,8 @@ queued_values.py   takes the first value of a queue, or puts it back
 queue.py           a queue
 priority_queue.py  a queue with priorities
 job_keys.py        where a work queue keeps its jobs
-job.py             a job that a consumer holds
+inner_job.py       a job that a consumer holds, and how its delivery ends
+job.py             what programs see of it
 delivery.py        waits for the next job, and claims it
 consumer.py        passes each job to a function
 work_queue.py      delivers each job at least once

@@ -24,7 +24,8 @@ from trimaran_client.in_progress import Doer
 from trimaran_client.log_relay import LOG
 from trimaran_client.named import Named
 from trimaran_client.queues.delivery import Delivery
-from trimaran_client.queues.job import Job, JobLost
+from trimaran_client.queues.inner_job import JobLost
+from trimaran_client.queues.job import Job, inner_job
 from trimaran_client.tasks import Tasks
 
 #: A job that takes longer is logged.
@@ -36,7 +37,7 @@ class Consumer(Named, Handle):
 
     def __init__(self, worker: BaseWorker) -> None:
         self._workers = {Process.current: worker}
-        self._queue_name = worker._prefix[:-1]
+        self._queue_name = worker.prefix[:-1]
 
     def _shown_name(self) -> bytes:
         return self._queue_name
@@ -56,7 +57,8 @@ class ConsumingWorker(BaseWorker):
         adapt: Callable[[Job], object],
         stop_timeout_s: float | None,
     ) -> None:
-        self._take, self._adapt = take, adapt
+        self._take = take
+        self._adapt = adapt
         what = f"the consumer of {prefix[:-1].decode(errors='backslashreplace')!r}"
         super().__init__(backend, function, what, prefix, stop_timeout_s)
 
@@ -67,19 +69,23 @@ class ConsumingWorker(BaseWorker):
 
     async def _run_next(self) -> None:
         delivery = self._take(self._doer)
-        failure: BaseException | None = None
-        if (job := await self._while_idle(delivery.__aenter__)) is None:
+        job = await self._while_idle(delivery.__aenter__)
+        if job is None:  # it was stopped
             return
-        self._running, self._logged = job, ""
+        self._running = inner_job(job)
+        self._logged = ""
+        failure: BaseException | None = None
         try:
-            # Give the job back if the program began to exit during the take.
-            failure = Missed() if self._doer.is_paused else await self._call(job)
+            if self._doer.is_paused:  # the program began to exit during the take, so give the job back
+                failure = Missed()
+            else:
+                failure = await self._call(job)
         except BaseException as error:
             failure = error
             raise
         finally:
             try:
-                await delivery.__aexit__(type(failure) if failure is not None else None, failure, None)
+                await delivery.__aexit__(None, failure, None)
             except ApiError as error:
                 LOG.warning("%s could not acknowledge a job, which may run again: %s", self._what, error)
                 if not isinstance(error, JobLost):
@@ -91,7 +97,7 @@ class ConsumingWorker(BaseWorker):
         try:
             async with Tasks() as tasks:
                 tasks.start_soon(self._warn_if_slow, job)
-                await self._function.call(job, self._adapt(job), may_leave_thread=True)
+                await self._function.call(inner_job(job), self._adapt(job), may_leave_thread=True)
         except (Exception, asyncio.CancelledError) as error:  # the function may have awaited a cancelled task
             await anyio.lowlevel.checkpoint_if_cancelled()
             if job.lost and isinstance(error, JobLost):
@@ -104,7 +110,9 @@ class ConsumingWorker(BaseWorker):
                 )
                 self.request_stop()
                 return Missed()  # the attempt does not count
-            return error if isinstance(error, Exception) else RuntimeError("cancelled")  # so that its retry is delayed
+            if not isinstance(error, Exception):
+                return RuntimeError("cancelled")  # so that its retry is delayed
+            return error
         return None
 
     async def _warn_if_slow(self, job: Job) -> None:
@@ -124,9 +132,11 @@ class JobForThread:
     """An async client's job for an ordinary function. Its `ack` blocks, because nothing would await a coroutine."""
 
     def __init__(self, job: Job) -> None:
-        self._job, self._loop_thread = job, threading.get_ident()
+        self._job = job
+        self._loop_thread = threading.get_ident()
 
     def __getattr__(self, name: str) -> Any:
         found = getattr(self._job, name)
-        is_blocking = inspect.iscoroutinefunction(found) and threading.get_ident() != self._loop_thread
-        return partial(anyio.from_thread.run, found) if is_blocking else found
+        if inspect.iscoroutinefunction(found) and threading.get_ident() != self._loop_thread:
+            return partial(anyio.from_thread.run, found)
+        return found

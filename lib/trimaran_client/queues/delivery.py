@@ -30,11 +30,13 @@ from trimaran_client.lifetime import Lifetime
 from trimaran_client.locks.block import ClaimBlock
 from trimaran_client.locks.claim_request import NO_ATTEMPT
 from trimaran_client.locks.deadline import responding_within
-from trimaran_client.locks.session import BaseSession, SessionClient
+from trimaran_client.locks.inner_session import InnerSession
+from trimaran_client.locks.session import SessionClient
 from trimaran_client.locks.states import State
 from trimaran_client.outage import is_outage, retry_during_outage, until_known
 from trimaran_client.queues.idle_line import IdleLine, IdlePlace
-from trimaran_client.queues.job import Job, JobPlace
+from trimaran_client.queues.inner_job import InnerJob, JobPlace
+from trimaran_client.queues.job import Job
 from trimaran_client.queues.job_keys import QueueKeys, RetryPolicy, Waiting
 from trimaran_client.queues.queue import QueueEmpty
 from trimaran_client.requests import Get, Txn, prefix_bounds
@@ -50,12 +52,14 @@ _CANDIDATES: Final = 32
 #: The claims and the jobs are read together, which allows for this many unexpected claims.
 _CLAIMS_MARGIN: Final = 8
 #: The longest pause after a first lost race. It doubles with each further one, up to the maximum.
-_PAUSE_S, _PAUSE_S_MAX = 0.05, 0.2
+_PAUSE_S = 0.05
+_PAUSE_S_MAX = 0.2
 
 
 async def read_together(backend: Backend, requests: list[Get]) -> tuple[RangePage, ...]:
     """Run the reads at one revision, so that a job that moves is seen once."""
-    return cast(tuple[RangePage, ...], (await backend.txn(Txn((), tuple(requests)))).results)
+    result = await backend.txn(Txn((), tuple(requests)))
+    return cast(tuple[RangePage, ...], result.results)
 
 
 class _Front(NamedTuple):
@@ -66,110 +70,91 @@ class _Front(NamedTuple):
     wait_s: float
 
 
+class Source(NamedTuple):
+    """What all takes from one queue object share."""
+
+    client: SessionClient
+    keys: QueueKeys
+    policy: RetryPolicy
+    ttl_s: int
+    stop_timeout_s: float | None
+    idle_line: IdleLine
+    #: A take that gets no job leaves its pause here for the next.
+    pauses_s: list[float]
+
+
 class Delivery(ClaimBlock[Job]):
     """The result of `take`; can be entered once. Without a `doer`, it is for the task that enters it."""
 
-    _job: Job | None = None
+    #: The job that it is claiming, or has delivered.
+    _job: InnerJob | None = None
 
-    def __init__(
-        self,
-        client: SessionClient,
-        keys: QueueKeys,
-        policy: RetryPolicy,
-        ttl_s: int,
-        timeout_s: float | None,
-        pauses_s: list[float],
-        idle_line: IdleLine,
-        stop_timeout_s: float | None,
-        doer: Doer | None,
-    ) -> None:
-        super().__init__(client, ttl_s, timeout_s)
-        self._keys, self._idle_line = keys, idle_line
-        self._name = keys.all[:-1].decode(errors="backslashreplace")
-        self._policy, self._stop_timeout_s, self._doer = policy, stop_timeout_s, doer
-        #: A take that gets no job leaves its pause here for the next.
-        self._pauses_s = pauses_s
+    def __init__(self, source: Source, timeout_s: float | None, doer: Doer | None) -> None:
+        super().__init__(source.client, source.ttl_s, timeout_s)
+        self._source = source
+        self._keys = source.keys
+        self._name = source.keys.all[:-1].decode(errors="backslashreplace")
+        self._doer = doer
         self._pause_s = 0.0
         with suppress(IndexError):  # checking for an empty list first would race with other threads
-            self._pause_s = self._pauses_s.pop()
+            self._pause_s = source.pauses_s.pop()
         self._claims_max = _CLAIMS_MARGIN
         self._lifetime = Lifetime("delivery", "queue.take()")
 
     @cached_property
-    def life(self) -> Life:
+    def _life(self) -> Life:
         """That of its doer's loop, which is known once it is entered."""
         return lives_of(self.client.backend).at(cast(Doer, self._doer).loop)
 
-    async def enter_directly(self, session: BaseSession, backend: Backend) -> Job | None:
-        if free := (await self._front(backend)).free:
-            await self._claim(session, backend, free[0])
-        return self._deliver(job) if (job := self._job) and job._state is State.HELD else None
+    # -- entering
 
-    def _deliver(self, job: Job) -> Job:
-        """Record the job as in progress, so that a stop waits for it."""
-        what = f"job {job.id} of {self._name!r}"
-        in_progress().work[job] = Work(what, cast(Doer, self._doer), self.life, drain_limit_s(self._stop_timeout_s))
-        return job
+    async def enter_directly(self, session: InnerSession, backend: Backend) -> Job | None:
+        front = await self._front(backend)
+        if not front.free:
+            return None
+        job = await self._claim(session, backend, front.free[0])
+        if job.state is not State.HELD:
+            return None
+        return self._deliver(job)
 
     async def __aenter__(self) -> Job:
-        self._doer = self._doer or Doer(task_identity(), running_loop(), is_daemon=False)
-        spent_s, what = self.attempt.spent_s, f"no job was taken from {self._name}"
-        deadline = math.inf if self.timeout_s is None else anyio.current_time() + self.timeout_s - spent_s
+        if self._doer is None:
+            self._doer = Doer(task_identity(), running_loop(), is_daemon=False)
+        spent_s = self.attempt.spent_s
+        deadline = math.inf
+        if self.timeout_s is not None:
+            deadline = anyio.current_time() + self.timeout_s - spent_s
+        what = f"no job was taken from {self._name}"
         with self._lifetime.opening(), responding_within(self.client.backend, self.timeout_s, what, spent_s):
             try:
                 job = await retry_during_outage(self.client.backend, partial(self._take, deadline), deadline)
             except BaseException:
                 if self._pause_s:
-                    self._pauses_s.append(self._pause_s)
+                    self._source.pauses_s.append(self._pause_s)
                 raise
         self.watch_later(operator.call)
         return self._deliver(job)
 
-    async def exit_directly(self, backend: Backend) -> bool:
-        job = cast(Job, self._job)
-        if job._state is State.HELD and not job.lost:
-            await job._ack_directly(backend)
-        if has_left := job._state is State.DONE and await job._leave_directly(backend):
-            in_progress().work.pop(job, None)
-        return has_left
+    def _deliver(self, job: InnerJob) -> Job:
+        """Record the job as in progress, so that a stop waits for it."""
+        what = f"job {job.id} of {self._name!r}"
+        limit_s = drain_limit_s(self._source.stop_timeout_s)
+        in_progress().work[job] = Work(what, cast(Doer, self._doer), self._life, limit_s)
+        return Job(job)
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        self._lifetime.close()
-        job, backend, spent_s = cast(Job, self._job), self.client.backend, self.attempt.spent_s
-        if isinstance(error, Missed):
-            await clean_up(
-                backend, f"giving job {job.id} back", partial(self._give_back, job.session, job), error=error
-            )
-            return
-        with shared_deadline(backend, spent_s):
-            try:
-                await (job._ack((), spent_s) if error is None and job._state is State.HELD else job.end_block(error))
-                if error is None and job._state is State.DONE:
-                    await try_in_place(partial(job._leave_directly, backend))
-                else:
-                    job.session._retire_lease()
-            finally:
-                if not job.left:
-                    job.session._retire_lease()
-                job._end()
-                self.cancel_watch()
-                try:
-                    await self._close(job.session, error)
-                finally:
-                    in_progress().work.pop(job, None)
-
-    async def _take(self, deadline: float) -> Job:
-        if self.session and (job := await self._claim_one([])):  # resume a claim begun by `enter_directly`
-            return job
-        place = IdlePlace(self._idle_line, deadline)
+    async def _take(self, deadline: float) -> InnerJob:
+        if self.session is not None:  # resume a claim begun by `enter_directly`
+            job = await self._claim_one([])
+            if job is not None:
+                return job
+        place = IdlePlace(self._source.idle_line, deadline)
         try:
             while True:
                 front = await self._front(self.client.backend)
                 if front.free:
                     await place.leave()
-                    if job := await self._claim_one(front.free):
+                    job = await self._claim_one(front.free)
+                    if job is not None:
                         return job
                     if left_s() <= GRACE_S:  # all so far were dead letters, or went to other consumers
                         break
@@ -179,11 +164,41 @@ class Delivery(ClaimBlock[Job]):
             place.abandon()
         raise QueueEmpty(f"no job was available in {self._name} within {self.timeout_s:g} s")
 
+    # -- finding the next job
+
+    async def _front(self, backend: Backend) -> _Front:
+        keys = self._keys
+        delay_max_s = self._source.policy.delay_max_s
+        claims, pages = await self._read_front(backend)
+        if self._doer and not self._life.may_take(self._doer):
+            return _Front([], claims.revision, _PAUSE_S_MAX)
+        claimed = {kv.key.removeprefix(keys.claims) for kv in claims}
+        new, *timed = ([job for job in map(keys.waiting, page) if job and job.id not in claimed] for page in pages)
+        now = SYSTEM.unix_time()
+        # A wait is limited, because the clock may jump meanwhile.
+        waits_s = {job: min(job.wait_s(now, delay_max_s), CLOCK_POLL_S) for jobs in timed for job in jobs}
+        due = sorted(job for job, wait_s in waits_s.items() if not wait_s)
+        return _Front(list(heapq.merge(new, due)), claims.revision, min(waits_s.values(), default=math.inf))
+
+    async def _read_front(self, backend: Backend) -> tuple[RangePage, list[RangePage]]:
+        """Read the claims, and the first keys of the new jobs, the retries and the delayed jobs."""
+        keys = self._keys
+        first, end = keys.retry_range
+        # Retries beyond this were scheduled by a wrong clock. They are read apart, so that the others cannot hide them.
+        too_late = keys.due_from(SYSTEM.unix_time() + self._source.policy.delay_max_s + CLOCK_SKEW_S)
+        ranges = prefix_bounds(keys.jobs), (first, too_late), (too_late, end), keys.delayed_range
+        while True:  # the pages must reach beyond the claimed jobs
+            reads = [Get(*each, self._claims_max + _CANDIDATES, keys_only=True) for each in ranges]
+            claims, *pages = await read_together(backend, [Get(*prefix_bounds(keys.claims), keys_only=True), *reads])
+            if len(claims) <= self._claims_max or not any(page.more for page in pages):
+                return claims, pages
+            self._claims_max = len(claims) + _CLAIMS_MARGIN
+
     async def _wait(self, front: _Front, place: IdlePlace, deadline: float) -> bool:
         """Wait until a job may be available. False if the deadline comes first."""
         due_at = anyio.current_time() + front.wait_s
         # A leader may wait here, inside a block for which a closing client waits in turn.
-        with self.life.holders.until_closing():
+        with self._life.holders.until_closing():
             if await place.rest(front.revision):
                 return True
             with anyio.CancelScope(deadline=min(deadline, due_at)) as scope:
@@ -198,26 +213,8 @@ class Delivery(ClaimBlock[Job]):
         return True
 
     async def _pause(self, deadline: float) -> None:
-        await anyio.sleep_until(min(deadline, anyio.current_time() + self._pause_s * SYSTEM.random.uniform(0.2, 1)))
-
-    async def _front(self, backend: Backend) -> _Front:
-        keys, delay_max_s = self._keys, self._policy.delay_max_s
-        (first, end), too_late = keys.retry_range, keys.due_from(SYSTEM.unix_time() + delay_max_s + CLOCK_SKEW_S)
-        ranges = prefix_bounds(keys.jobs), (first, too_late), (too_late, end), keys.delayed_range
-        while True:  # the pages must reach beyond the claimed jobs
-            reads = [Get(*each, self._claims_max + _CANDIDATES, keys_only=True) for each in ranges]
-            claims, *pages = await read_together(backend, [Get(*prefix_bounds(keys.claims), keys_only=True), *reads])
-            if len(claims) <= self._claims_max or not any(page.more for page in pages):
-                break
-            self._claims_max = len(claims) + _CLAIMS_MARGIN
-        if self._doer and not self.life.may_take(self._doer):
-            return _Front([], claims.revision, _PAUSE_S_MAX)
-        claimed = {kv.key.removeprefix(keys.claims) for kv in claims}
-        new, *timed = ([job for job in map(keys.waiting, page) if job and job.id not in claimed] for page in pages)
-        now = SYSTEM.unix_time()
-        waits_s = {job: min(job.wait_s(now, delay_max_s), CLOCK_POLL_S) for jobs in timed for job in jobs}
-        due = sorted(job for job, wait_s in waits_s.items() if not wait_s)
-        return _Front(list(heapq.merge(new, due)), claims.revision, min(waits_s.values(), default=math.inf))
+        pause_s = self._pause_s * SYSTEM.random.uniform(0.2, 1)
+        await anyio.sleep_until(min(deadline, anyio.current_time() + pause_s))
 
     async def _until_changed(self, revision: int) -> None:
         """Wait until a job is added or a claim ends."""
@@ -225,71 +222,135 @@ class Delivery(ClaimBlock[Job]):
         with suppress(WatchCompacted):  # the caller reads the queue again
             async with outlasting(self.client.watch_prefix(keys.all, start_revision=revision + 1)) as watch:
                 async for event in watch:
-                    if event.kv.key.startswith(keys.places if event.kind is EventKind.PUT else keys.claims):
+                    awaited = keys.places if event.kind is EventKind.PUT else keys.claims
+                    if event.kv.key.startswith(awaited):
                         return
 
-    async def _claim(self, session: BaseSession, backend: Backend, waiting: Waiting) -> None:
-        place = JobPlace(self._keys, waiting.id, waiting.key, self._policy)
-        self._job = job = Job(session, place, 0, waiting.id.decode(errors="backslashreplace"), b"", 0)
-        session._lifetime.check()  # a closing client may have found nothing to give back
-        await job._claim(backend)
+    # -- claiming it
 
-    async def _claim_one(self, free: list[Waiting]) -> Job | None:
+    async def _claim(self, session: InnerSession, backend: Backend, waiting: Waiting) -> InnerJob:
+        job = InnerJob(session, JobPlace(self._keys, waiting.id, waiting.key, self._source.policy))
+        self._job = job  # before the request, so that an interruption gives it back
+        session.lifetime.check()  # a closing client may have found nothing to give back
+        await job.claim(backend)
+        return job
+
+    async def _claim_one(self, free: list[Waiting]) -> InnerJob | None:
         """Continue with the current claim, or try those jobs. None if other consumers have taken them all."""
         # If the lease has expired already, the caller starts over.
         with suppress(LeaseNotFound), delaying_close(self.client.backend):
-            session = await self._open_session()
+            session = await self.open_session()
             try:
-                if job := await self._claim_in(session, free):
-                    return job
+                job = await self._claim_in(session, free)
             except BaseException as error:
-                job, self._job, self.session = self._job, None, None
-                if job and job._state is State.CREATING and isinstance(error, ApiError) and error.retry_safe:
-                    job._end()
-                start_clean_up(self.client.backend, partial(self._give_back, session, job))
+                self._start_giving_back(session, error)
                 raise
+            if job is not None:
+                return job
             self.session = None
             await self._close(session, None)
         return None
 
-    async def _claim_in(self, session: BaseSession, free: list[Waiting]) -> Job | None:
-        earlier, self.attempt = self.attempt, NO_ATTEMPT
+    async def _claim_in(self, session: InnerSession, free: list[Waiting]) -> InnerJob | None:
+        earlier = self.attempt
+        self.attempt = NO_ATTEMPT
         await anyio.lowlevel.checkpoint_if_cancelled()
-        if earlier.error:
+        if earlier.error:  # a thread's own request has failed, and gets the same clean-up as one from here
             raise earlier.error
-        while (job := self._job) or (free and not session._is_lost and left_s() > GRACE_S):
+        while True:
+            job = self._job
             if job is None:
+                if not free or session.is_lost or left_s() <= GRACE_S:
+                    return None
                 await self._claim(session, self.client.backend, free[0])
-            elif job._state is State.HELD:
-                self.life.check_not_closing(cast(Doer, self._doer))  # the drain may be over
+            elif job.state is State.HELD:
+                self._life.check_not_closing(cast(Doer, self._doer))  # the drain may be over
                 return job
-            elif job._state is State.WAITING:
-                if await job._prepare():
-                    job._move_to(State.HELD)
+            elif job.state is State.WAITING:  # an earlier delivery has abandoned it
+                if await job.prepare():
+                    job.move_to(State.HELD)
                 elif not job.left:
                     await job.leave()
-            else:
-                self._job, free = None, (await self._front(self.client.backend)).free
+            else:  # it has become a dead letter, or another consumer has it
+                front = await self._front(self.client.backend)
+                self._job = None
+                free = front.free
                 if not job.create_revision:  # it has lost the race
                     SYSTEM.random.shuffle(free)
                     self._pause_s = min(2 * self._pause_s or _PAUSE_S, _PAUSE_S_MAX)
-        return None
 
-    async def _give_back(self, session: BaseSession, job: Job | None) -> None:
+    def _start_giving_back(self, session: InnerSession, error: BaseException) -> None:
+        job = self._job
+        self._job = None
+        self.session = None
+        was_refused = isinstance(error, ApiError) and error.retry_safe
+        if job and job.state is State.CREATING and was_refused:  # no attempt was counted
+            job.end()
+        start_clean_up(self.client.backend, partial(self._give_back, session, job))
+
+    async def _give_back(self, session: InnerSession, job: InnerJob | None) -> None:
         """Give back a job that the consumer never saw. Closing the session ends even a claim that is applied late."""
         in_progress().work.pop(job, None)
-        session._retire_lease()
+        session.retire_lease()
         try:
             if job is not None and not job.left:
                 # Leave a closing client time for the revocation, unless the cluster is known to be slow.
-                with anyio.move_on_after(session.ttl_s if job._state is State.CREATING else CLEAN_UP_S / 2):
-                    await until_known(self.client.backend, job._uncount_attempt, lambda _: True)
+                patience_s = session.lease.ttl_s if job.state is State.CREATING else CLEAN_UP_S / 2
+                with anyio.move_on_after(patience_s):
+                    await until_known(self.client.backend, job.uncount_attempt, lambda _: True)
         finally:
             await self._close(session, None)
 
-    async def _close(self, session: BaseSession, error: BaseException | None) -> None:
+    # -- exiting
+
+    async def exit_directly(self, backend: Backend) -> bool:
+        job = cast(InnerJob, self._job)
+        if job.state is State.HELD and not job.lost:
+            await job.ack_directly(backend)
+        if job.state is not State.DONE:
+            return False
+        has_left = await job.leave_directly(backend)
+        if has_left:
+            in_progress().work.pop(job, None)
+        return has_left
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        self._lifetime.close()
+        job = cast(InnerJob, self._job)
+        backend = self.client.backend
+        if isinstance(error, Missed):
+            give_back = partial(self._give_back, job.session, job)
+            await clean_up(backend, f"giving job {job.id} back", give_back, error=error)
+            return
+        with shared_deadline(backend, self.attempt.spent_s):
+            try:
+                await self._settle(job, error)
+            finally:
+                if not job.left:  # the revocation of its lease ends the claim
+                    job.session.retire_lease()
+                job.end()
+                self.cancel_watch()
+                try:
+                    await self._close(job.session, error)
+                finally:
+                    in_progress().work.pop(job, None)
+
+    async def _settle(self, job: InnerJob, error: BaseException | None) -> None:
+        """Acknowledge the job or have it retried. Only the lease of one that went well can be used again."""
+        if error is None and job.state is State.HELD:
+            await job.ack((), self.attempt.spent_s)
+        else:
+            await job.end_block(error)
+        if error is None and job.state is State.DONE:
+            await try_in_place(partial(job.leave_directly, self.client.backend))
+        else:
+            job.session.retire_lease()
+
+    async def _close(self, session: InnerSession, error: BaseException | None) -> None:
         try:
-            await session.__aexit__(type(error) if error else None, error, None)
+            await session.close(error)
         except ApiError as failed:
             if not is_outage(self.client.backend, failed):  # otherwise the lease expires, which has the same effect
                 raise

@@ -71,7 +71,9 @@ class IdlePlace:
             return False
         with anyio.CancelScope(deadline=self._rests_until):
             try:
-                return anyio.current_time() < self._rests_until and await self._rest_in_line(revision)
+                if anyio.current_time() >= self._rests_until:
+                    return False
+                return await self._rest_in_line(revision)
             except ApiError as error:
                 if is_closed(self._client.backend, error):
                     raise
@@ -101,15 +103,22 @@ class IdlePlace:
 
     async def leave(self) -> None:
         """Call this before a claim, which may need the key's share of a quota."""
-        if end := self._take_lease():
+        end = self._take_lease()
+        if end is not None:
             with suppress(ApiError):  # the lease expires instead
                 await end()
 
     def abandon(self) -> None:
         """Leave in the background, because the take has timed out or was interrupted."""
-        if end := self._take_lease():
+        end = self._take_lease()
+        if end is not None:
             start_clean_up(self._client.backend, end)
 
     def _take_lease(self) -> Callable[[], Awaitable[None]] | None:
-        lease, self._lease, self._is_at_front = self._lease, None, False
-        return None if lease is None else partial(lease.__aexit__, None, None, None)
+        """Give up the place, and return the call that deletes its key, if it has one."""
+        lease = self._lease
+        self._lease = None
+        self._is_at_front = False
+        if lease is None:
+            return None
+        return partial(lease.__aexit__, None, None, None)

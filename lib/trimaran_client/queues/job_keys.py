@@ -44,7 +44,9 @@ class RetryPolicy:
             raise ValueError(f"attempts_max must be at least 1, or None for no limit, got {attempts_max}")
         if delay_max_s is None:
             delay_max_s = ttl_s if delay_s is None else _GROWTH_MAX * delay_s
-        return cls(_FIRST_DELAY_S if delay_s is None else delay_s, delay_max_s, attempts_max or math.inf)
+        if delay_s is None:
+            delay_s = _FIRST_DELAY_S
+        return cls(delay_s, delay_max_s, attempts_max or math.inf)
 
     def delay_after_s(self, attempt: int) -> float:
         return min(math.ldexp(self.delay_s, min(attempt - 1, 64)), self.delay_max_s)
@@ -81,7 +83,10 @@ class Waiting(NamedTuple):
     def wait_s(self, now: float, delay_max_s: float) -> float:
         """0 if it is due. So is a job whose time is too far ahead to be right: a wrong clock must not hide it."""
         left_s = self.due_at - now
-        return left_s if self.delay_s and 0 < left_s <= max(self.delay_s, delay_max_s) + CLOCK_SKEW_S else 0.0
+        plausible_s = max(self.delay_s, delay_max_s) + CLOCK_SKEW_S
+        if self.delay_s and 0 < left_s <= plausible_s:
+            return left_s
+        return 0.0
 
 
 class QueueKeys:
@@ -123,7 +128,9 @@ class QueueKeys:
         if kv.key.startswith(self.jobs):
             return Waiting(kv.mod_revision, kv.key, kv.key.removeprefix(self.jobs))
         # A delayed job may look twice as far away as it should, so that a small error of a clock does not cancel a long delay.
-        prefix, tolerance = (self.delayed, 2) if kv.key.startswith(self.delayed) else (self.retries, 1)
+        is_delayed = kv.key.startswith(self.delayed)
+        tolerance = 2 if is_delayed else 1
+        prefix = self.delayed if is_delayed else self.retries
         match kv.key.removeprefix(prefix).split(b"/", 2):
             case [due, delay, job_id] if due.isdigit() and delay.isdigit():
                 return Waiting(kv.mod_revision, kv.key, job_id, int(due) / 1000, tolerance * int(delay) / 1000)

@@ -20,7 +20,8 @@ from trimaran_client.values import RangePage
 Read = Callable[[Get], Awaitable[RangePage]]
 
 _SHARE: Final = 4
-_LISTED_MIN, _LISTED_MAX = 256, 32_768
+_LISTED_MIN = 256
+_LISTED_MAX = 32_768
 #: How many listed keys the first read covers; each miss doubles that. etcd counts all keys in a range, even with a limit.
 _WINDOW: Final = 256
 #: After this many reads without a hit, sorting again is cheaper.
@@ -41,12 +42,14 @@ class _Listing:
         gaps: list[tuple[bytes, bytes]] = []
         found: dict[tuple[bytes, int], RangePage] = {}
         for at in range(self.position, len(self.entries)):
-            entry = key, _ = self.entries[at]
+            entry = self.entries[at]
+            key, _ = entry
             if entry not in found and not any(start <= key < end for start, end in gaps):
                 if len(gaps) == _READS_MAX:
                     break
                 last, _ = self.entries[min(at + (_WINDOW << len(gaps)), len(self.entries) - 1)]
-                page = await read(Get(key, end := max(key, last) + b"\0", limit=1))
+                end = max(key, last) + b"\0"  # the list is in the order of revisions, not of keys
+                page = await read(Get(key, end, limit=1))
                 gaps.append((key, page.kvs[0].key if page.kvs else end))
                 found |= {(kv.key, kv.mod_revision): page for kv in page}
             if entry in found:
@@ -62,16 +65,25 @@ _LISTINGS: Final[WeakKeyDictionary[object, dict[bytes, _Listing]]] = WeakKeyDict
 async def read_oldest(client: BaseClient, prefix: bytes, read: Read) -> RangePage:
     """A page with that value. If it is empty, the queue was empty at its revision."""
     owner, name = unwrapped(client.backend, prefix)
-    listings, generation = _LISTINGS.setdefault(owner, {}), client.backend.generation
-    listing, head = listings.get(name), Get(*prefix_bounds(prefix), limit=1)
-    if listing and (page := await listing.first(read)) and listing.generation == client.backend.generation:
-        return page
+    listings = _LISTINGS.setdefault(owner, {})
+    generation = client.backend.generation
+    listing = listings.get(name)
+    if listing is not None:
+        listed = await listing.first(read)
+        if listed and listing.generation == client.backend.generation:  # that read may have shown a restore
+            return listed
     listings.pop(name, None)
-    if (page := await read(head)).count <= 1:
+    head = Get(*prefix_bounds(prefix), limit=1)
+    page = await read(head)
+    if page.count <= 1:
         return page
     limit = min(max(page.count // _SHARE, _LISTED_MIN), _LISTED_MAX)
     oldest = await read(replace(head, limit=limit, sort_by="mod_revision", keys_only=True))
-    for other in list(listings)[: 1 - _QUEUES_MAX]:
+    for other in list(listings)[: 1 - _QUEUES_MAX]:  # forget the queues that were listed longest ago
         listings.pop(other, None)
-    listing = listings[name] = _Listing(generation, [(kv.key, kv.mod_revision) for kv in oldest])
-    return await listing.first(read) or await read(replace(head, sort_by="mod_revision"))
+    listing = _Listing(generation, [(kv.key, kv.mod_revision) for kv in oldest])
+    listings[name] = listing
+    listed = await listing.first(read)
+    if listed:
+        return listed
+    return await read(replace(head, sort_by="mod_revision"))  # other consumers have taken them all meanwhile

@@ -59,11 +59,14 @@ class PriorityQueue(Named):
             backoff = Backoff(*_CONFLICT_PAUSES_S, SYSTEM.random)
             while True:
                 page = await self._client.request(last)
-                number = int(page.kvs[0].key.rpartition(b"/")[2]) + 1 if page.kvs else 0
+                number = 0
+                if page.kvs:
+                    number = int(page.kvs[0].key.rpartition(b"/")[2]) + 1
                 key = prefix + b"/%016d" % number
                 # The second check keeps a value that has returned without a write of `base`, as by a revert.
                 unused = [Key(base).mod_revision < page.revision + 1, Key(key).missing]
-                if await self._client.txn(compare=unused, success=[Put(base), Put(key, value)]):
+                result = await self._client.txn(compare=unused, success=[Put(base), Put(key, value)])
+                if result.succeeded:
                     return key
                 await anyio.sleep(backoff.next_wait())
 
@@ -72,4 +75,5 @@ class PriorityQueue(Named):
 
         Raises as `Queue.dequeue`.
         """
-        return (await self._values.take(seconds(timeout_s))).value
+        kv = await self._values.take(seconds(timeout_s))
+        return kv.value

@@ -46,7 +46,8 @@ class Queue(Named):
         with one_call(self._client.backend, "enqueue"):
             while True:
                 key = self._prefix + b"/%019d" % SYSTEM.unix_time_ns()  # padded, for a clock that shows 1970
-                if await self._client.txn(compare=[Key(key).version == 0], success=[Put(key, value)]):
+                result = await self._client.txn(compare=[Key(key).version == 0], success=[Put(key, value)])
+                if result.succeeded:  # otherwise another producer has read the same time
                     return key
 
     async def dequeue(self, *, timeout_s: float | timedelta | None = None) -> bytes:
@@ -62,4 +63,5 @@ class Queue(Named):
         whether a value was taken. That value is put back if the response still arrives, and is lost if it
         does not.
         """
-        return (await self._values.take(seconds(timeout_s))).value
+        kv = await self._values.take(seconds(timeout_s))
+        return kv.value

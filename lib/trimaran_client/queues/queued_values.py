@@ -52,7 +52,8 @@ class QueuedValues:
 
     async def take(self, timeout_s: float | None) -> KeyValue:
         """See `Queue.dequeue`."""
-        name, is_deleting = self._prefix.decode(errors="backslashreplace"), False
+        name = self._prefix.decode(errors="backslashreplace")
+        is_deleting = False
         ends_at = wait_end(timeout_s)
         place = IdlePlace(self._idle_line, ends_at)
         try:
@@ -77,7 +78,7 @@ class QueuedValues:
                         place.wake_ups += 1
                     page = await self._read_first(partial(read_again, self._client))
         except CallTimeout as error:
-            if is_deleting or timeout_s is None:
+            if is_deleting or timeout_s is None:  # QueueEmpty would promise that nothing was taken
                 raise
             raise _QueueUnread(error.text) from error
         finally:
@@ -93,28 +94,31 @@ class QueuedValues:
             )
 
     async def _read_first(self, read: Read) -> RangePage:
-        is_plain = self._first.sort_by == "mod_revision"
-        return await (read_oldest(self._client, self._prefix, read) if is_plain else read(self._first))
+        if self._first.sort_by == "mod_revision":  # a plain queue, which the server would have to sort
+            return await read_oldest(self._client, self._prefix, read)
+        return await read(self._first)
 
     async def put_back(self, kv: KeyValue) -> None:
         """Undo `take`, even if cancelled."""
         await clean_up(self._client.backend, f"putting {kv.key!r} back", partial(self._restore, kv))
 
     async def _delete(self, kv: KeyValue) -> bool:
-        backend, is_running = self._client.backend, False
+        backend = self._client.backend
+        is_running = False
 
         async def delete() -> bool:
             nonlocal is_running
             check_not_abandoned()
             is_running = True
             try:
-                return bool(await self._client.txn(compare=[_unchanged(kv)], success=[Delete(kv.key)]))
+                result = await self._client.txn(compare=[_unchanged(kv)], success=[Delete(kv.key)])
             except ApiError as error:
                 if not error.retry_safe:
                     start_clean_up(backend, partial(self._protect_or_warn, kv))
                 raise
             finally:
                 is_running = False
+            return result.succeeded
 
         async def undo(was_deleted: bool) -> None:
             if was_deleted:
@@ -141,18 +145,21 @@ class QueuedValues:
 
     async def _restore(self, kv: KeyValue) -> None:
         """A put that may have been applied is not repeated, because another consumer may have taken its value since."""
-        key = _before(kv.key) if self._first.sort_by == "key" and not _is_renamed(kv.key) else kv.key
+        key = kv.key
+        if self._first.sort_by == "key" and not _is_renamed(kv.key):  # a producer may reuse its number
+            key = _before(key)
         while True:
             try:
-                if await self._client.txn(compare=[Key(key).missing], success=[Put(key, kv.value, kv.lease)]):
-                    return
+                result = await self._client.txn(compare=[Key(key).missing], success=[Put(key, kv.value, kv.lease)])
             except ApiError as error:
                 if not (error.retry_safe and is_inconclusive(self._client.backend, error)):
                     LOG.warning("%r was taken from its queue, and may not be back: %s", kv.key, error)
                     return
                 await anyio.sleep(RETRY_S)
             else:
-                key = _before(key)
+                if result.succeeded:
+                    return
+                key = _before(key)  # that name is taken
 
 
 def _unchanged(kv: KeyValue) -> Compare:

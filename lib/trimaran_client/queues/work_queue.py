@@ -1,6 +1,6 @@
 """A work queue: a job stays in the store until a consumer acknowledges it, so it is delivered at least once.
 
-job_keys.py has the layout, delivery.py chooses the next job, and job.py ends a delivery.
+job_keys.py has the layout, delivery.py chooses the next job, and inner_job.py ends a delivery.
 """
 
 from __future__ import annotations
@@ -17,12 +17,11 @@ from trimaran.api.errors import PermissionDenied
 from trimaran_client.background.calling import JobFunction
 from trimaran_client.closing import checked_stop_timeout
 from trimaran_client.durations import seconds, whole_seconds
-from trimaran_client.in_progress import Doer
 from trimaran_client.kinds import check_async
 from trimaran_client.locks.session import SessionClient
 from trimaran_client.named import Named
 from trimaran_client.queues.consumer import Consumer, ConsumingWorker, JobForThread
-from trimaran_client.queues.delivery import Delivery, read_together
+from trimaran_client.queues.delivery import Delivery, Source, read_together
 from trimaran_client.queues.idle_line import IdleLine
 from trimaran_client.queues.job import Job
 from trimaran_client.queues.job_keys import Failure, QueueKeys, RetryPolicy
@@ -80,10 +79,9 @@ class WorkQueue(Named):
             raise ValueError(f"ttl_s must be positive, got {ttl_s}")
         self._client = client
         self._keys = QueueKeys(encode_key(name))
-        self._ttl_s, self._stop_timeout_s = ttl_s, checked_stop_timeout(stop_timeout_s)
-        self._pauses_s: list[float] = []
-        self._idle_line = IdleLine(client, self._keys.idle)
-        self._policy = RetryPolicy.of(ttl_s, seconds(retry_delay_s), seconds(retry_delay_max_s), attempts_max)
+        limit_s = checked_stop_timeout(stop_timeout_s)
+        policy = RetryPolicy.of(ttl_s, seconds(retry_delay_s), seconds(retry_delay_max_s), attempts_max)
+        self._source = Source(client, self._keys, policy, ttl_s, limit_s, IdleLine(client, self._keys.idle), [])
 
     def _shown_name(self) -> bytes:
         return self._keys.all[:-1]
@@ -103,12 +101,7 @@ class WorkQueue(Named):
         Raises the errors of `put`. If the call fails or is interrupted, the job may or may not have been
         added.
         """
-        return await self._enqueue_with(self._client, value, delay_s)
-
-    async def _enqueue_with(self, client: SessionClient, value: bytes, delay_s: float | timedelta) -> str:
-        job_id = self._new_id()
-        await client.put(self._keys.new(job_id.encode(), SYSTEM.unix_time(), seconds(delay_s)), value)
-        return job_id
+        return await enqueue_with(self._client, self._source, value, delay_s)
 
     def enqueue_op(self, value: bytes, *, delay_s: float | timedelta = 0) -> Put:
         """Return the operation that adds a job, for a transaction that makes other changes or has conditions.
@@ -117,7 +110,8 @@ class WorkQueue(Named):
         >>> store.txn(success=[trimaran.Put("users/ada", b"new"), emails.enqueue_op(b"welcome ada")]).succeeded
         True
         """
-        return Put(self._keys.new(self._new_id().encode(), SYSTEM.unix_time(), seconds(delay_s)), value)
+        job_id = _new_id(self._source)
+        return Put(self._keys.new(job_id.encode(), SYSTEM.unix_time(), seconds(delay_s)), value)
 
     async def count(self) -> int:
         """Count the jobs that are waiting, delayed or in progress. Dead letters do not count.
@@ -151,20 +145,7 @@ class WorkQueue(Named):
         After `timeout_s`, entering raises `trimaran.recipes.QueueEmpty`, or the outage's error. Exiting
         raises JobLost if the job has meanwhile been given up, so that another consumer may have it.
         """
-        return self._take(seconds(timeout_s), None)
-
-    def _take(self, timeout_s: float | None, doer: Doer | None) -> Delivery:
-        return Delivery(
-            self._client,
-            self._keys,
-            self._policy,
-            self._ttl_s,
-            timeout_s,
-            self._pauses_s,
-            self._idle_line,
-            self._stop_timeout_s,
-            doer,
-        )
+        return Delivery(self._source, seconds(timeout_s), None)
 
     def consume(self, function: Callable[[Job], object]) -> Consumer:
         """Add a consumer, which calls `function` with one job at a time, in the background.
@@ -185,12 +166,10 @@ class WorkQueue(Named):
         store, an async function runs in its event loop, and is cancelled if its job is lost. With a
         blocking store, it runs under asyncio in a thread. Do not `await` the call of `consume` itself.
         """
-        adapt = (lambda job: job) if inspect.iscoroutinefunction(function) else JobForThread
-        return self._consume(JobFunction(function, has_own_loop=False, is_consumer=True), adapt)
-
-    def _consume(self, function: JobFunction, adapt: Callable[[Job], object]) -> Consumer:
-        backend, take = self._client.backend, partial(self._take, None)
-        return Consumer(ConsumingWorker(backend, self._keys.all, take, function, adapt, self._stop_timeout_s))
+        called = JobFunction(function, has_own_loop=False, is_consumer=True)
+        if inspect.iscoroutinefunction(function):
+            return start_consumer(self._source, called, lambda job: job)
+        return start_consumer(self._source, called, JobForThread)
 
     async def dead_letters(self, *, limit: int = 0, after: str = "") -> list[DeadLetter]:
         """List the jobs that have used up `attempts_max`, in the order of their IDs.
@@ -215,7 +194,8 @@ class WorkQueue(Named):
             failures = await self._failures(list(values))
             for claim in list(filter(self._keys.is_parked, claimed))[: limit or None]:
                 job = await self._client.get(self._keys.all + claim.value)
-                values[claim.key.removeprefix(claims)] = b"" if job is None else job.value
+                name = claim.key.removeprefix(claims)
+                values[name] = b"" if job is None else job.value  # an operator may have deleted it
         return [
             DeadLetter(name.decode(errors="backslashreplace"), values[name], *failures.get(name, ()))
             for name in sorted(values)[: limit or None]
@@ -223,9 +203,11 @@ class WorkQueue(Named):
 
     async def _failures(self, names: list[bytes]) -> dict[bytes, Failure]:
         """Those of the dead letters with these sorted IDs. A user may be allowed only the letters themselves."""
+        if not names:
+            return {}
         prefix = self._keys.errors
         try:
-            page = await self._client.request(Get(prefix + names[0], prefix + names[-1] + b"\0")) if names else ()
+            page = await self._client.request(Get(prefix + names[0], prefix + names[-1] + b"\0"))
         except PermissionDenied:
             return {}
         return {kv.key.removeprefix(prefix): Failure.decode(kv.value) for kv in page}
@@ -237,7 +219,7 @@ class WorkQueue(Named):
             done = await self._client.txn(compare=[condition], success=[*operations, Delete(self._keys.errors + name)])
         except PermissionDenied:
             done = await self._client.txn(compare=[condition], success=operations)
-        return bool(done)
+        return done.succeeded
 
     async def requeue(self, job_id: str) -> bool:
         """Move a dead letter to the back of the queue, to start again at attempt 1. Returns False if there is no such letter.
@@ -273,13 +255,32 @@ class WorkQueue(Named):
         deletes = [Delete(claim.key), Delete(self._keys.attempts + name)]
         if discards:
             deletes.append(Delete(self._keys.all + claim.value))
-        return bool(
-            await self._client.txn(compare=[Key(claim.key).mod_revision == claim.mod_revision], success=deletes)
-        )
+        result = await self._client.txn(compare=[Key(claim.key).mod_revision == claim.mod_revision], success=deletes)
+        return result.succeeded
 
-    def _new_id(self) -> str:
-        """Make an ID that sorts after the client's earlier ones, even if its clock is coarse or frozen."""
-        client, now_ns = self._client.backend.lives or self, SYSTEM.unix_time_ns()
-        last_ns, repeats = _LAST_READING.get(client, (0, 0))
-        _LAST_READING[client] = now_ns, (repeats := repeats + 1 if now_ns == last_ns else 0)
-        return f"{now_ns + repeats:020}-{SYSTEM.random.getrandbits(32):08x}"
+
+def source_of(queue: WorkQueue) -> Source:
+    return queue._source
+
+
+async def enqueue_with(client: SessionClient, source: Source, value: bytes, delay_s: float | timedelta) -> str:
+    """`WorkQueue.enqueue` through another view of its client, such as that of a calling thread."""
+    job_id = _new_id(source)
+    await client.put(source.keys.new(job_id.encode(), SYSTEM.unix_time(), seconds(delay_s)), value)
+    return job_id
+
+
+def start_consumer(source: Source, function: JobFunction, adapt: Callable[[Job], object]) -> Consumer:
+    take = partial(Delivery, source, None)
+    worker = ConsumingWorker(source.client.backend, source.keys.all, take, function, adapt, source.stop_timeout_s)
+    return Consumer(worker)
+
+
+def _new_id(source: Source) -> str:
+    """Make an ID that sorts after the client's earlier ones, even if its clock is coarse or frozen."""
+    owner = source.client.backend.lives or source.idle_line
+    now_ns = SYSTEM.unix_time_ns()
+    last_ns, repeats = _LAST_READING.get(owner, (0, 0))
+    repeats = repeats + 1 if now_ns == last_ns else 0
+    _LAST_READING[owner] = now_ns, repeats
+    return f"{now_ns + repeats:020}-{SYSTEM.random.getrandbits(32):08x}"

@@ -350,3 +350,14 @@ class CacheChanges:
         event = self._cache.change(self._next)
         self._next += 1
         return event
+
+
+def peek_unless_changing(cache: Cache, key: KeyLike) -> Peek | None:
+    """`Cache.peek` for another thread. None if the cache's own thread was applying a change meanwhile."""
+    sequence = cache._sequence
+    if sequence % 2:
+        return None
+    found = cache.peek(key)
+    if sequence != cache._sequence:
+        return None
+    return found

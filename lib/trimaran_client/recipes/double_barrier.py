@@ -18,10 +18,10 @@ from trimaran.api.errors import ApiError, Compacted, TooManyOps
 from trimaran_client.detached import undo_if_missed
 from trimaran_client.durations import seconds
 from trimaran_client.kinds import check_async
-from trimaran_client.locks.claim import Claim
 from trimaran_client.locks.claim_request import enter_unique_and_read
 from trimaran_client.locks.deadline import waiting_for
-from trimaran_client.locks.session import BaseSession
+from trimaran_client.locks.inner_claim import InnerClaim
+from trimaran_client.locks.session import BaseSession, inner_session
 from trimaran_client.locks.waiting import read_again, until_deleted, until_put
 from trimaran_client.named import Named
 from trimaran_client.requests import Delete, Get, Key, KeyLike, Put, Txn, encode_key, prefix_bounds
@@ -52,7 +52,7 @@ class DoubleBarrier(Named):
         self._waiters = key + b"/waiters"
         self._ready = key + b"/ready"
         self._what = f"place at barrier {key.decode(errors='backslashreplace')}"
-        self._claim: Claim | None = None
+        self._claim: InnerClaim | None = None
         self._round = 0
 
     def _shown_name(self) -> bytes:
@@ -86,7 +86,8 @@ class DoubleBarrier(Named):
     async def _enter(self, ends_at: float) -> None:
         if self._is_full(await self._read_state(), coming=1):
             raise self._full()
-        claim, created = await enter_unique_and_read(self.session, self._waiters, PlaceLost, self._what, self._reads())
+        session = inner_session(self.session)
+        claim, created = await enter_unique_and_read(session, self._waiters, PlaceLost, self._what, self._reads())
         try:
             with claim.cancel_on_loss():
                 self._round = await self._gather(claim, created, ends_at)
@@ -95,7 +96,7 @@ class DoubleBarrier(Named):
             raise
         self._claim = claim
 
-    async def _gather(self, claim: Claim, created: TxnResult | None, ends_at: float) -> int:
+    async def _gather(self, claim: InnerClaim, created: TxnResult | None, ends_at: float) -> int:
         """Wait until all have entered, and return the revision at which they had."""
         # Read at the revision of this key, so that a client that gives up later does not let one too many in.
         # Prefer what the creating transaction read, because that revision may be compacted by now.
@@ -107,7 +108,7 @@ class DoubleBarrier(Named):
             return result.revision
         return await until_put(self.session.client, self._ready, claim.create_revision, ends_at)
 
-    async def _state_at_entry(self, claim: Claim) -> _State:
+    async def _state_at_entry(self, claim: InnerClaim) -> _State:
         """Read the barrier as of the claim's creation; if that is compacted, what is left of that state now."""
         revision = claim.create_revision
         try:
@@ -117,7 +118,7 @@ class DoubleBarrier(Named):
         earlier = tuple(kv for kv in now.waiters if kv.create_revision <= revision)
         return _State(now.ready if now.ready < revision else 0, earlier)
 
-    async def _report_ready(self, claim: Claim, seen: _State) -> TxnResult | None:
+    async def _report_ready(self, claim: InnerClaim, seen: _State) -> TxnResult | None:
         all_there = [Key(kv.key).create_revision == kv.create_revision for kv in seen.waiters]
         try:
             return await self.session.client.txn(compare=all_there, success=[Put(self._ready)])
@@ -137,13 +138,13 @@ class DoubleBarrier(Named):
             await self._abandon(claim, error)
             raise
 
-    async def _abandon(self, claim: Claim, error: BaseException) -> None:
+    async def _abandon(self, claim: InnerClaim, error: BaseException) -> None:
         """Leave without waiting for the others. The last client also deletes `ready`, which has no lease."""
         start, end = prefix_bounds(self._waiters)
         is_last = (Key(start, claim.key).version == 0, Key(claim.key + b"\0", end).version == 0)
         await claim.abandon(error, Txn(is_last, (Delete(self._ready),)))
 
-    async def _leave_together(self, claim: Claim) -> None:
+    async def _leave_together(self, claim: InnerClaim) -> None:
         """The first client stays until the end; the others leave and wait for it.
 
         Each deletion therefore wakes one client, and the last one wakes all.

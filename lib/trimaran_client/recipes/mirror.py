@@ -20,7 +20,7 @@ from trimaran_client.following.prefix_feed import PAGE_SIZE
 from trimaran_client.kinds import async_only, check_async
 from trimaran_client.lifetime import Lifetime
 from trimaran_client.requests import Delete, KeyLike, Put, encode_key
-from trimaran_client.scanning import Scan
+from trimaran_client.scanning import Scan, check_same_store
 from trimaran_client.values import Event, EventKind
 from trimaran_client.watching import Watch, outlasting
 
@@ -60,7 +60,7 @@ class Mirror:
         if not self.revision:
             raise RuntimeError("the mirror has no revision yet: read its base first, or pass one (revision=...)")
         if self._scan is not None:
-            self._scan._check_store()
+            check_same_store(self._scan)
         return self._client.watch_prefix(self.prefix, start_revision=self.revision + 1)
 
 

@@ -16,8 +16,9 @@ from trimaran_client.kinds import check_async
 from trimaran_client.locks.claim import Claim
 from trimaran_client.locks.claim_request import enter_unique
 from trimaran_client.locks.deadline import waiting_for
+from trimaran_client.locks.inner_claim import InnerClaim
 from trimaran_client.locks.mutex import LockLost
-from trimaran_client.locks.session import BaseSession
+from trimaran_client.locks.session import BaseSession, inner_session
 from trimaran_client.named import Named
 from trimaran_client.requests import KeyLike, encode_key
 
@@ -52,11 +53,11 @@ class Hold:
     """
 
     def __init__(self, session: BaseSession, prefix: bytes, kind: str, timeout_s: float | None) -> None:
-        self._session = session
+        self._session = inner_session(session)
         self._prefix = prefix
         self._kind = kind
         self._timeout_s = timeout_s
-        self._claim: Claim | None = None
+        self._claim: InnerClaim | None = None
 
     async def __aenter__(self) -> Claim:
         if self._claim is not None:
@@ -65,9 +66,9 @@ class Hold:
         client, earlier = self._session.client, self._prefix + (b"write" if self._kind == "read" else b"")
         async with waiting_for(self._timeout_s, f"{what} was not acquired", client, self._prefix) as ends_at:
             claim = await enter_unique(self._session, self._prefix + self._kind.encode(), LockLost, what)
-            await claim._wait_or_leave(earlier, ends_at, "mod_revision")
+            await claim.wait_or_leave(earlier, ends_at, "mod_revision")
             self._claim = claim
-        return claim
+        return Claim(claim)
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None

@@ -108,6 +108,8 @@ class RemoteCaller:
         self.find_outage: Callable[[], str] = lambda: ""
         #: Whether the program has called `set_endpoints`.
         self.has_own_endpoints = False
+        #: Whether it belongs to a shared store, whose endpoint cannot change.
+        self.stays_with_host = False
         #: Whether calls avoid a member without a leader even before its status is known; see leader_need.py.
         self.seeks_leader = False
         self._closed = False

@@ -57,7 +57,6 @@ class RemoteClient(Client):
         self._caller = caller
         self._reopening = backend.reopening
         self._first_endpoints = backend.endpoints
-        self._is_shared_store = False
 
     def _shown_name(self) -> str:
         return ",".join(self.endpoints or self._first_endpoints)  # a closed client has none
@@ -112,7 +111,7 @@ class RemoteClient(Client):
         return tuple(urls)
 
     def _check_may_move(self) -> None:
-        if self._is_shared_store:
+        if self._caller.stays_with_host:
             raise RuntimeError(STAYS_WITH_HOST)
 
 

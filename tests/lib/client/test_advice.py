@@ -31,7 +31,7 @@ def test_loop_over_a_watch_says_to_use_with():
         with pytest.raises(TypeError, match="use `with "):
             iter(node.watch("k"))
         with pytest.raises(TypeError, match="use `async with "):
-            iter(node.inner.watch("k"))
+            iter(node._inner.watch("k"))
 
 
 def test_max_keys_keeps_a_full_queue_drainable():

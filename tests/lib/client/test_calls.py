@@ -201,7 +201,7 @@ async def test_using_keeps_the_options_that_it_is_not_given(end: End) -> None:
 def test_blocking_using_keeps_the_options_for_calls_of_either_thread() -> None:
     with trimaran.open_node_blocking(storage="memory") as node:
         view = node.using(timeout_s=7).using(require_leader=True)
-        assert view.inner.backend.call_options == view.binding.here.backend.call_options == CallOptions(7, True)
+        assert view._inner.backend.call_options == view._binding.here.backend.call_options == CallOptions(7, True)
 
 
 async def test_timeout_does_not_end_a_watch(end: End) -> None:

@@ -113,7 +113,7 @@ async def test_programs_own_view_sees_every_write(end):
 )
 def test_blocking_client_writes_each_expiring_key_with_one_entry(opening, tmp_path, monkeypatch):
     with opening(data_dir=tmp_path) as client, monkeypatch.context() as patch:
-        patch.setattr(client.inner, "_expiring", None)  # the calling thread must not need the async client
+        patch.setattr(client._inner, "_expiring", None)  # the calling thread must not need the async client
         before = client.maintenance.status().raft_index
         client.put("a", b"1", ttl_s=HOUR)
         assert client.put_if_missing("b", b"1", ttl_s=HOUR)

@@ -75,7 +75,7 @@ def test_call_that_is_cancelled_before_it_starts_has_no_effect(tmp_path: Path) -
 
 def test_blocking_call_honours_its_timeout(tmp_path: Path) -> None:
     with open_node_blocking(**settings(tmp_path)) as node:
-        with held_up(node.portal), pytest.raises(errors.DeadlineExceeded):
+        with held_up(node._portal), pytest.raises(errors.DeadlineExceeded):
             node.namespace("n/").using(timeout_s=0.01).put("k", b"v")
         assert node.get("n/k") is None
 
@@ -111,7 +111,7 @@ def test_pending_call_fails_when_the_client_closes(tmp_path: Path) -> None:
 
 def test_error_in_one_call_affects_only_its_caller(tmp_path: Path) -> None:
     with open_node_blocking(**settings(tmp_path)) as node, ThreadPoolExecutor(4) as threads:
-        with held_up(node.portal):
+        with held_up(node._portal):
             puts = [threads.submit(node.put, f"k/{n}", b"v") for n in range(3)]
             wrong = threads.submit(node.run, call_with_text)
         with pytest.raises(TypeError):
@@ -172,7 +172,7 @@ def test_client_works_across_successive_event_loops(tmp_path: Path) -> None:
 @pytest.mark.parametrize("observers", [[], [list]], ids=["no plugins", "observed"])
 def test_embedding_program_can_read_and_write_through_a_learner(observers, tmp_path: Path) -> None:
     with open_node_blocking(**settings(tmp_path), observers=observers) as node:
-        node.inner.backend.calls.node.member.is_learner = True  # type: ignore[attr-defined]
+        node._inner.backend.calls.node.member.is_learner = True  # type: ignore[attr-defined]
         node.put("leased", b"v", lease=node.lease_grant(60).id)
         node.put("k", b"v")
         found = node.get("k")

@@ -19,7 +19,7 @@ def test_recipes_show_their_names(node):
     for make in made:
         blocking = make("printer")
         assert repr(blocking) == f"<{type(blocking).__name__} 'printer'>"
-    assert repr(node.lock("printer").inner) == "<Lock 'printer'>"
+    assert repr(node.lock("printer")._inner) == "<Lock 'printer'>"
     assert repr(node.lock(b"\xff\n")) == r"<BlockingLock '\\xff\n'>"
 
 

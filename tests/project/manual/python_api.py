@@ -20,32 +20,8 @@ _PROTOCOLS = {"__enter__", "__aenter__", "__await__", "__iter__", "__aiter__", "
 _SHOWN_DECORATORS = {"abstractmethod", "asynccontextmanager", "classmethod", "contextmanager", "staticmethod"}
 
 #: Public in the source because other modules of the client use them, but not meant for applications.
-_PLUMBING = {
-    "binding",
-    "inner",
-    "portal",
-    "here",
-    "of",
-    "run",
-    "closing",
-    "for_child",
-    "counted",
-    "change",
-    "wait_change",
-}
-_PLUMBING |= {"next_steps", "next_page", "end_block", "ends_at", "what", "Transaction.commit", "Leadership.leave"}
-_PLUMBING |= {
-    f"BaseSession.{name}" for name in ("reserve", "add", "lose", "forget", "leftovers", "expired", "close_after")
-}
-_PLUMBING |= {f"Claim.{name}" for name in ("leave", "is_leaving", "left", "abandon", "lose", "session_lost")}
-_PLUMBING |= {
-    "Claim.wait_first",
-    "Claim.wait_turn",
-    "CallOptions.changed",
-    "Isolation.snapshot",
-    "keys_read",
-    "keys_written",
-}
+_PLUMBING = {"closing", "for_child", "counted", "change", "wait_change", "next_steps", "next_page", "ends_at"}
+_PLUMBING |= {"Transaction.commit", "CallOptions.changed", "Isolation.snapshot", "keys_read", "keys_written"}
 _PLUMBING |= {"staged", "lives", "generation", "call_timeout_s", "call_options", "lease_hold"}
 _PLUMBING |= {"find_outage"}
 #: Only the client makes objects of these classes, so their constructors are not shown.

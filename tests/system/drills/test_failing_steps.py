@@ -24,7 +24,7 @@ called() {
   case $* in
     *'alarm list') echo memberID:10 alarm:CORRUPT ;;
     *'member list') echo a, started, m3, http://10.0.0.3:2380, http://10.0.0.3:2379, true ;;
-    *'-w json') printf '"revision":%s\\n' 7 7 7 ;;
+    *'-w json') printf '"revision":%s\\n"storageVersion":"3.7.6"\\n' 7 7 7 ;;
   esac
 }
 ssh() { called ssh "$@"; }; scp() { called scp "$@"; }; trimaran() { called trimaran "$@"; }; sleep() { :; }

@@ -28,7 +28,7 @@ def offers_counters(data):
 
 
 def cache_of(store):
-    return store.inner.backend.caller.cache
+    return store._inner.backend.caller.cache
 
 
 def is_hit(store, key):

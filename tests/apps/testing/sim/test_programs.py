@@ -9,7 +9,7 @@ from itertools import count, islice
 import pytest
 
 from tests.system.mutations.inject import Mutation, mutated
-from trimaran_client.locks.claim import Claim
+from trimaran_client.locks.inner_claim import InnerClaim
 from trimaran_client.locks.loss import Loss
 from trimaran_testing.sim.plan import make_plan
 from trimaran_testing.sim.plan_types import Kept, RunSettings
@@ -115,8 +115,8 @@ def test_programs_take_claims_on_spare_leases(monkeypatch, role, what, asyncio):
             seen.add(claim._what.split()[0])
         original(claim, revision)
 
-    seen, original, settings = set(), Claim._created, replace(SETTINGS, asyncio=asyncio)
-    monkeypatch.setattr(Claim, "_created", created)
+    seen, original, settings = set(), InnerClaim.created, replace(SETTINGS, asyncio=asyncio)
+    monkeypatch.setattr(InnerClaim, "created", created)
     seeds = islice((seed for seed in count() if has(make_plan(seed, settings), role)), 15)
     assert any(run(seed, settings).violation is None and what in seen for seed in seeds)
 
@@ -244,9 +244,9 @@ BUGS = [
     (
         Mutation(
             "a claim never waits",
-            "trimaran_client.locks.claim:Claim._move_to",
-            "moved(self._state, state)",
-            "State.HELD if state is State.WAITING else moved(self._state, state)",
+            "trimaran_client.locks.inner_claim:InnerClaim.move_to",
+            "moved(self.state, state)",
+            "State.HELD if state is State.WAITING else moved(self.state, state)",
         ),
         lambda plan: has(plan, "lock"),
         "one holder",
@@ -261,8 +261,8 @@ BUGS = [
     (
         Mutation(
             "a failed wait keeps its key",
-            CLIENT + "locks.claim:Claim.abandon",
-            "await self._leave(error=error, last_ops=last_ops)",
+            CLIENT + "locks.inner_claim:InnerClaim.abandon",
+            "await self.leave(error=error, last_ops=last_ops)",
             "pass",
         ),
         lambda plan: has(plan, "read-write lock") and not are_patient(plan),
@@ -281,7 +281,7 @@ BUGS = [
     (
         Mutation(
             "a failed job is dropped",
-            CLIENT + "queues.job:Job._move",
+            CLIENT + "queues.inner_job:InnerJob._move",
             "[Put(place, self.value, self._own_lease)]",
             "[]",
         ),

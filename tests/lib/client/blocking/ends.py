@@ -51,7 +51,7 @@ def in_thread(function: Callable[..., T], *arguments: Any) -> Future[T]:
 
 
 def calls_under_way(client: BlockingClient) -> int:
-    return client.portal.calls
+    return client._portal.calls
 
 
 def until(condition: Callable[[], bool]) -> None:

@@ -25,7 +25,7 @@ def directory(tmp_path_factory):
 
 
 def pool_of(client):
-    return client.binding.here.backend.route._pool
+    return client._binding.here.backend.route._pool
 
 
 @contextmanager
@@ -70,7 +70,7 @@ def test_socket_that_appears_just_after_the_check_of_a_dial_is_not_used(director
 
 def test_calls_of_any_size_and_their_errors_need_no_task(directory, monkeypatch):
     with connected(directory) as client:
-        monkeypatch.setattr(client.portal, "begin", None)
+        monkeypatch.setattr(client._portal, "begin", None)
         view = client.namespace("sizes/").using(timeout_s=SOON_S)
         for size in (0, 16_380, 70_000, *[1_400_000] * 15):  # more than any flow control window
             view.put(str(size), value := os.urandom(size))
@@ -170,9 +170,9 @@ def test_only_writer_of_a_counter_skips_its_read_and_notices_other_writes():
 
     with trimaran.open_node_blocking(storage="memory", admission=[lambda _: None]) as node:  # no direct reads
         assert count() == [1, 2, 3, 4]
-        before = node.inner.node.metrics.ranges
+        before = node._inner.node.metrics.ranges
         assert count() == [5, 6, 7, 8]
-        assert node.inner.node.metrics.ranges == before
+        assert node._inner.node.metrics.ranges == before
         node.put("n", b"20", lease=(lease := node.lease_grant(60).id))
         assert (count(), node.get("n").lease) == ([21, 22, 23, 24], lease)
         node.delete("n")

@@ -60,11 +60,11 @@ both = pytest.mark.parametrize("use", [lock, job])
 @both
 def test_usual_case_starts_no_call_in_the_clients_thread(client, monkeypatch, use):
     lease_id = spare_lease(client)
-    monkeypatch.setattr(client.portal, "begin", None)
+    monkeypatch.setattr(client._portal, "begin", None)
     for _ in range(3):
         with use(view := client.namespace("app/")) as held:
             assert (view.get(held.key).lease, view.txn(compare=[held.held]).succeeded) == (lease_id, True)
-    assert (client.get_prefix("").count, client.portal.calls) == (0, 0)
+    assert (client.get_prefix("").count, client._portal.calls) == (0, 0)
 
 
 @both
@@ -100,7 +100,7 @@ def test_request_without_a_response_is_completed_and_has_no_late_effect(client, 
         raise getattr(backend, "route", backend).recorded(errors.ConnectionLost("unix://member", "reset"))
 
     numbers, late = count(), []
-    monkeypatch.setattr(type(client.binding.here.backend), "txn", txn)
+    monkeypatch.setattr(type(client._binding.here.backend), "txn", txn)
     with use(client) as held:
         held.check()
     with suppress(errors.LeaseNotFound):
@@ -116,7 +116,7 @@ def test_error_from_a_signal_handler_is_not_taken_for_that_of_the_request(client
         return await backend.do(request)
 
     numbers = count()
-    monkeypatch.setattr(type(client.binding.here.backend), "txn", txn)
+    monkeypatch.setattr(type(client._binding.here.backend), "txn", txn)
     with pytest.raises(errors.DeadlineExceeded, match="handler"), use(client):
         pass
     assert_nothing_is_left(client, has_run=True)
@@ -170,7 +170,7 @@ def test_interruption_at_any_bytecode_leaves_no_key_lease_or_attempt(client, use
         spare_lease(client)
         raise KeyboardInterrupt
 
-    calls = client.inner.backend.lives.at(client.portal.thread_id)
+    calls = client._inner.backend.lives.at(client._portal.thread_id)
     for at in count(1, step):
         spare_lease(client)
         was_called, has_run = interrupted(use(client), at, handler)
@@ -178,7 +178,7 @@ def test_interruption_at_any_bytecode_leaves_no_key_lease_or_attempt(client, use
         assert_nothing_is_left(client, has_run)
         if not was_called:
             break
-    client.portal.submit(calls.drain).result(SOON_S)
+    client._portal.submit(calls.drain).result(SOON_S)
     until(lambda: not client.leases())
 
 

@@ -52,7 +52,7 @@ def test_threads_of_a_child_end_up_with_one_client(tmp_path, url):
         def use():
             barrier.wait()
             client.increment("n")
-            portals.add(client.portal)
+            portals.add(client._portal)
 
         def race():
             threads = [threading.Thread(target=use) for _ in range(barrier.parties)]
@@ -161,7 +161,7 @@ def test_live_value_without_a_block_is_open_while_it_is_referenced():
         node.put("k", b"2")
         assert next(loop) == 2
         del loop
-        while node.portal.calls:
+        while node._portal.calls:
             gc.collect()
             node.get("k")
 

@@ -35,21 +35,8 @@ BASES = {"BaseClient", "SessionClient", "BaseSession", "Holder", "Handle"}
 FOR_OTHER_MODULES = {
     "Client": {"aclose"},  # closes a client that was opened without a block
     "RemoteClient": {"aclose"},
-    "Session": {
-        "client",
-        "ends_at",
-        "reserve",
-        "add",
-        "forget",
-        "lose",
-        "expired",
-        "close_after",
-    },
-    "Claim": {"left", "is_leaving", "leave", "abandon", "lose", "session_lost", "wait_first", "wait_turn", "end_block"},
+    "Session": {"client"},
     "HeldLease": {"ends_at"},
-    "Job": {"end_block"},
-    "Leadership": {"leave"},
-    "Election": {"what"},
     "Cache": {"counted", "change", "wait_change"},
     "Scan": {"next_page"},
     "History": {"next_page"},

@@ -31,8 +31,8 @@ from trimaran_client.blocking.recipes import (
     stm_blocking,
 )
 from trimaran_client.blocking.sessions import BlockingRWMutex
+from trimaran_client.locks.inner_session import SessionLost
 from trimaran_client.locks.mutex import LockLost
-from trimaran_client.locks.session import SessionLost
 from trimaran_client.recipes import SnapshotProgress
 from trimaran_client.recipes.barrier import BarrierHeld
 from trimaran_client.recipes.naming import Added, Deleted, Endpoint
@@ -309,16 +309,16 @@ def test_cancel_on_loss_prevents_a_write_that_begins_before_the_loss_has_reached
     client, key = threads_end.client, threads_end.key
 
     def lose_and_stall_until_the_next_call(claim, is_lost):
-        calls = client.portal.calls
+        calls = client._portal.calls
         claim.lose("the test says so")
         is_lost.set()
-        until(lambda: client.portal.calls > calls)
+        until(lambda: client._portal.calls > calls)
 
     for _ in range(5):  # trio runs the tasks of one turn in a random order
         is_lost = threading.Event()
         with client.session() as session, session.lock(key("lock")) as lock:
             with pytest.raises(LockLost), lock.cancel_on_loss():  # noqa: PT012 - the test is about which call raises
-                client.portal.post(partial(lose_and_stall_until_the_next_call, lock.inner._claim, is_lost))
+                client._portal.post(partial(lose_and_stall_until_the_next_call, lock._inner._claim, is_lost))
                 assert is_lost.wait(SOON_S)
                 client.put(key("late"), b"v")
             assert client.get(key("late")) is None

@@ -11,7 +11,7 @@ def test_typed_get_and_peek_start_no_task_in_the_clients_thread(node, monkeypatc
     client = node.client
     client.put("k", b"1")
     with BlockingCache(client, "k") as cache, monkeypatch.context() as patch:
-        patch.setattr(client.portal, "begin", None)
+        patch.setattr(client._portal, "begin", None)
         assert (client.typed(int).get("k"), cache.peek("k").kv.value) == (1, b"1")
 
 
@@ -25,12 +25,12 @@ def test_programs_own_codec_stays_in_the_clients_thread(node):
 def test_peek_does_not_see_half_of_an_update(node, monkeypatch):
     def pause(_event):
         paused.set()
-        until(lambda: client.portal.calls > calls or peeked)
+        until(lambda: client._portal.calls > calls or peeked)
 
     client, paused, peeked = node.client, threading.Event(), []
     with BlockingCache(client, "k") as cache:
-        monkeypatch.setattr(cache.inner, "_keep", pause)
-        calls = client.portal.calls
+        monkeypatch.setattr(cache._inner, "_keep", pause)
+        calls = client._portal.calls
         (writer := threading.Thread(target=client.put, args=("k", b"new"))).start()
         until(paused.is_set)
         peeked.append(peek := cache.peek("k"))

@@ -99,7 +99,7 @@ def job(client, _session):
 
     def work(timeout_s=None):
         with queue.take(timeout_s=timeout_s) as taken:
-            attempts.append(taken.binding.inner.attempt)  # no property, which could be interrupted
+            attempts.append(taken._binding.inner.attempt)  # no property, which could be interrupted
 
     yield work
     while queue.count():
@@ -179,7 +179,7 @@ def test_client_works_and_has_left_nothing_after_an_interruption_at_any_bytecode
     random, interrupted = Random(f"{scenario.__name__} {rounds}"), 0
     with client.session(ttl_s=TTL_S) as session, client.watch("idle") as idle:
         call_the_client()
-        leases, calls = set(client.leases()), client.portal.calls
+        leases, calls = set(client.leases()), client._portal.calls
         for _ in range(2):  # the first run may import modules, which takes most of its bytecodes
             with scenario(client, session) as work:
                 (counting := Signals(0, None, __file__)).run(work)
@@ -191,7 +191,7 @@ def test_client_works_and_has_left_nothing_after_an_interruption_at_any_bytecode
                 except (KeyboardInterrupt, Alarm):
                     interrupted += 1
             until(lambda: not client.get_prefix("left/") and set(client.leases()) <= leases)
-            until(lambda: client.portal.calls <= calls)
+            until(lambda: client._portal.calls <= calls)
         assert not may_be_lost()
     until(lambda: nothing_pending(client))
     assert interrupted
@@ -207,7 +207,7 @@ def test_handler_can_close_the_client_during_a_call_or_while_it_closes(trimaran_
     for at in count(1, step):
         opened = trimaran.connect_blocking(trimaran_url)
         (signals := Signals(at, opened.close, __file__)).run(work)
-        assert opened.portal.closed.is_done
+        assert opened._portal.closed.is_done
         if signals.steps < at:
             break
 
@@ -259,7 +259,7 @@ def test_generator_that_is_closed_in_the_clients_own_thread_releases_its_lock(cl
             yield
 
     next(generator := hold_lock())
-    client.portal.post(generator.close)
+    client._portal.post(generator.close)
     until(lambda: not client.get_prefix("lock"))
 
 

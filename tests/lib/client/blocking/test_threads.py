@@ -203,7 +203,7 @@ def test_resources_are_released_when_the_client_closes_first(trimaran_url: str) 
                 assert witness.get(key) is not None
                 stack.close()
                 assert lock.lost
-        until(lambda: session.inner.lease_id not in witness.leases())
+        until(lambda: session._inner.lease_id not in witness.leases())
         assert witness.get(key) is None
 
 

@@ -21,7 +21,7 @@ KEYS = [f"k/{number:02}" for number in range(40)]
 def is_direct(node, key=b"k"):
     node.leases()
     node.leases()  # the turn of the earlier calls has ended
-    return any(node.inner.backend.calls.read_directly(key) is not None for _ in range(2))
+    return any(node._inner.backend.calls.read_directly(key) is not None for _ in range(2))
 
 
 @pytest.fixture
@@ -76,7 +76,7 @@ def test_read_during_a_transaction_is_declined(monkeypatch):
     from trimaran.mvcc.txn import WriteTxn
 
     def commit(txn, real=WriteTxn.commit):
-        seen.extend(node.inner.backend.calls.read_directly(key) for key in (b"k", b"new"))
+        seen.extend(node._inner.backend.calls.read_directly(key) for key in (b"k", b"new"))
         real(txn)
 
     with trimaran.open_node_blocking(storage="memory") as node:
@@ -95,7 +95,7 @@ def test_results_errors_and_metrics_are_those_of_an_ordinary_read():
         assert (node.get("k"), node.get("missing")) == (node.do(Get("k")).kvs[0], None)
         with pytest.raises(errors.EmptyKey):
             node.get("")
-        metrics = node.inner.node.metrics
+        metrics = node._inner.node.metrics
         before = metrics.ranges
         for _ in range(200):
             node.get("k")
@@ -111,7 +111,7 @@ def test_plugins_see_every_read(setting):
 
     plugins = [plugin, "rbac"] if setting == "authorization" else [plugin]
     with trimaran.open_node_blocking(storage="memory", **{setting: plugins}) as node:
-        assert node.inner.backend.calls.read_directly(b"k") is None
+        assert node._inner.backend.calls.read_directly(b"k") is None
 
 
 def test_second_member_ends_direct_reads(tmp_path):

@@ -208,7 +208,7 @@ def test_blocking_call_from_the_nodes_own_thread_raises(server):
 
     for call in (lambda: server.put("k", b""), server.maintenance.status, server.close):
         with pytest.raises(RuntimeError, match="own thread"):
-            server.portal.submit(misuse, call).result(60)
+            server._portal.submit(misuse, call).result(60)
     assert server.get("k") is None
 
 
@@ -358,7 +358,7 @@ def test_finalizer_on_a_storage_thread_does_not_deadlock_the_node(tmp_path):
             cycle.append(cycle)
             del cycle
             (stores,) = (each for each in gc.get_objects() if type(each).__name__ == "Stores")
-            node.portal.post(lambda: stores.log_worker.submit(gc.collect, collected.put))
+            node._portal.post(lambda: stores.log_worker.submit(gc.collect, collected.put))
             collected.get(timeout=30)
             with node.lock("lock"):
                 print("acquired")

@@ -58,7 +58,7 @@ def threads():
 
 
 def is_draining(client):
-    return client.inner.backend.lives.at(client.portal.thread_id).holders.is_closed
+    return client._inner.backend.lives.at(client._portal.thread_id).holders.is_closed
 
 
 def close_in_thread(client, threads):
@@ -100,7 +100,7 @@ def test_job_still_takes_locks_while_the_client_closes(server, client, threads):
     (jobs := client.work_queue("jobs")).enqueue(b"")
     with jobs.take():
         closing = threads.submit(client.close)
-        until(lambda: client.portal.is_closing)
+        until(lambda: client._portal.is_closing)
         with client.lock("orders") as lock:
             assert client.txn(compare=[lock.held])
     closing.result(SOON_S)
@@ -185,7 +185,7 @@ def test_host_of_a_shared_store_ends_a_kept_lock_with_its_block(tmp_path, thread
             threads.submit(store.close).result(SOON_S)
             # Once the host has ended the lease of a client that has left later, it has looked at this one too.
             with trimaran.open_store_blocking(tmp_path) as third:
-                holders = third.inner.backend.lives.at(third.portal.thread_id).holders
+                holders = third._inner.backend.lives.at(third._portal.thread_id).holders
                 holders.kept_leases.add(left := other.lease_grant(600).id)
             until(lambda: left not in other.leases())
             assert other.get(lock.key)

@@ -148,7 +148,7 @@ starts = pytest.mark.parametrize("start", [trimaran.recipes.BlockingWorkQueue.co
 def test_closing_waits_for_the_current_job_and_takes_no_other(server, start):
     def work(_job):
         began.set()
-        until(lambda: client.inner.backend.lives.at(client.portal.thread_id).is_closing)
+        until(lambda: client._inner.backend.lives.at(client._portal.thread_id).is_closing)
         (inner := client.work_queue("inner")).enqueue(b"")
         with client.lock("lock"), inner.take():
             pass

@@ -30,7 +30,7 @@ NAMES = sorted({name for name in recipes.__all__ if CLIENTS & {*required(getattr
 
 @pytest.mark.parametrize("name", NAMES)
 def test_wrong_kind_of_client_is_refused(node, name):
-    recipe, wrong = getattr(recipes, name), node.inner if "blocking" in name.lower() else node
+    recipe, wrong = getattr(recipes, name), node._inner if "blocking" in name.lower() else node
     with pytest.raises(TypeError, match="use the recipe's"):
         recipe(**{each: wrong if each in CLIENTS else "name" for each in required(recipe)})
 

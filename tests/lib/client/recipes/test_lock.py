@@ -143,7 +143,7 @@ def test_function_that_would_run_without_the_lock_is_refused(node):
     for lock, function in [
         (node.lock("l"), anyio.sleep),
         (node.lock("l"), lambda: (yield)),
-        (node.inner.lock("l"), print),
+        (node._inner.lock("l"), print),
     ]:
         with pytest.raises(TypeError, match="can decorate only"):
             lock(function)

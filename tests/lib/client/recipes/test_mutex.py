@@ -13,8 +13,8 @@ from tests.lib.client.ends import SOON_S, End
 from tests.lib.client.recipes.several import SHORTEST_TTL_S, clients, keys, until_keys
 from trimaran_client import Client, Delete, EventKind, Key, Put
 from trimaran_client.locks.claim_request import enter
+from trimaran_client.locks.inner_session import SessionLost
 from trimaran_client.locks.mutex import LockLost, Mutex
-from trimaran_client.locks.session import SessionLost
 
 pytestmark = pytest.mark.anyio
 

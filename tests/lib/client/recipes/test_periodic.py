@@ -398,7 +398,7 @@ def test_closing_lets_a_run_finish_with_a_working_client(end, monkeypatch):
         @client.periodic(end.key("job"), HOUR)
         def work():
             results.put("started")
-            until(lambda: client.portal.is_closing)
+            until(lambda: client._portal.is_closing)
             with client.lock(end.key("lock")):
                 results.put((client.increment(end.key("n")), client.get(end.key("n")).value))
 
@@ -448,7 +448,7 @@ def test_job_can_stop_itself_but_not_close_its_client():
 def test_job_keeps_its_client_open(clock):
     runs, node = [], trimaran.open_node_blocking(storage="memory")
     node.periodic("job", HOUR, runs.append)
-    runner, node = node.portal._runner, None
+    runner, node = node._portal._runner, None
     gc.collect()
     until(lambda: runs)
     assert not runner.is_closing

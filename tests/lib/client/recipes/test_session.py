@@ -10,8 +10,8 @@ from tests.lib.client.recipes.several import SHORTEST_TTL_S, clients, until_keys
 from trimaran.api import errors
 from trimaran_client import EventKind, LeaseLost
 from trimaran_client.client import Session
+from trimaran_client.locks.inner_session import SessionLost
 from trimaran_client.locks.mutex import LockLost
-from trimaran_client.locks.session import SessionLost
 
 pytestmark = pytest.mark.anyio
 
