@@ -188,8 +188,8 @@ HOT = (
 HOT_ALL = (
     "trimaran_client/embedded/backend.py",
     "trimaran_client/embedded/calls.py",
-    "trimaran_client/requests.py",
-    "trimaran_client/wire.py",
+    "trimaran_client/data/requests.py",
+    "trimaran_client/data/wire.py",
     "trimaran_testing/sim/call.py",
     "trimaran_testing/sim/clients.py",
     "trimaran_testing/sim/disk.py",

@@ -17,7 +17,7 @@ from trimaran_cipher.key_file import KeyFile, KeyFileError, read_key_file, retir
 from trimaran_cli.ctl.grammar import CtlGroup
 from trimaran_cli.rotation import reencrypt, status
 from trimaran_cli.values import UserPath
-from trimaran_client.file_locks import LockFile
+from trimaran_client.process.file_locks import LockFile
 
 _file = click.argument("file", type=UserPath(dir_okay=False, path_type=Path))
 _key_id = click.argument("key_id", metavar="ID")

@@ -12,7 +12,7 @@ from trimaran.file_status import exists
 from trimaran_backup.tenure import read_tenure, write_tenure
 from trimaran_cli.offline import OfflineCommand
 from trimaran_cli.values import UserPath
-from trimaran_client.file_locks import is_locked
+from trimaran_client.process.file_locks import is_locked
 from trimaran_host.shared.run_directory import RunDirectory
 from trimaran_settings import record
 from trimaran_settings.protections import BACKUP, UNKNOWN_CHECKS, with_backup_key

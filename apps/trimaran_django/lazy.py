@@ -23,11 +23,11 @@ from trimaran_client.blocking.queues import BlockingJob, BlockingPriorityQueue, 
 from trimaran_client.blocking.sessions import BlockingElection
 from trimaran_client.blocking.typed import BlockingCodecView, BlockingLive
 from trimaran_client.client import Client
-from trimaran_client.forking import Process
-from trimaran_client.namespace import unwrapped
+from trimaran_client.data.requests import KeyLike
+from trimaran_client.keys.namespace import unwrapped
 from trimaran_client.periodic.job import F, settings_of
+from trimaran_client.process.forking import Process
 from trimaran_client.queues.work_queue import WorkQueueOptions
-from trimaran_client.requests import KeyLike
 from trimaran_django.project import PROJECT
 
 #: Checks the arguments of a declaration, so that tests find a mistake although they start no job. It sends nothing.

@@ -26,8 +26,8 @@ from trimaran.file_status import is_file, seems
 from trimaran.platforms import register_at_fork
 from trimaran_client.blocking.adapters import inner_of, portal_of
 from trimaran_client.blocking.client import OpenClient
-from trimaran_client.forking import Process
-from trimaran_client.log_relay import LOG
+from trimaran_client.process.forking import Process
+from trimaran_client.process.log_relay import LOG
 from trimaran_django.spare import SpareStore, open_test_store
 
 #: The settings that a test's store inherits. They decide which requests succeed, and write nothing.

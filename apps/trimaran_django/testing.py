@@ -15,7 +15,7 @@ from typing import Any
 from asgiref.sync import async_to_sync
 from django.test import runner
 
-from trimaran_client.detached import Missed
+from trimaran_client.life.detached import Missed
 from trimaran_client.queues.queued_values import QueueEmpty
 from trimaran_django.lazy import DeclaredConsumer
 from trimaran_django.project import PROJECT

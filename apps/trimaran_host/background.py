@@ -30,7 +30,7 @@ from trimaran.failures import StartupError, failures_of
 from trimaran.hooks.loader import Plugins
 from trimaran.node import ConfigError, Node, NodeConfig
 from trimaran_backup.launcher import LONG_STOP_S, Launcher
-from trimaran_client.file_locks import LockFile
+from trimaran_client.process.file_locks import LockFile
 from trimaran_host.backup_failures import BackupFailures
 from trimaran_host.client_log import hide_client_keys
 from trimaran_host.closed_store import guest_settings

@@ -14,7 +14,7 @@ import os
 from typing import Final
 
 from trimaran.failures import StartupError
-from trimaran_client.file_locks import LockFile
+from trimaran_client.process.file_locks import LockFile
 from trimaran_host.shared.run_directory import RunDirectory
 
 _LOG: Final = logging.getLogger("trimaran")

@@ -21,7 +21,7 @@ import trimaran.node
 from trimaran.disk.forks import release_in_children
 from trimaran.member.base.condition import Use
 from trimaran.mvcc.revision import Revision
-from trimaran_client.file_locks import LockFile
+from trimaran_client.process.file_locks import LockFile
 from trimaran_etcd.listeners import BACKLOG
 from trimaran_host.shared.counters import FORMAT, SIZE_BYTES, SOCKET, slot_of
 from trimaran_host.shared.run_directory import RunDirectory

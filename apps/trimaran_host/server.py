@@ -16,7 +16,7 @@ from trimaran.disk.fsync import replace_file
 from trimaran.failures import StartupError, failures_of
 from trimaran.file_status import is_dir
 from trimaran.node import Node
-from trimaran_client.file_locks import LockFile
+from trimaran_client.process.file_locks import LockFile
 from trimaran_host.shared.decision import Role
 from trimaran_host.shared.participant import Participant
 from trimaran_host.shared.releases import series

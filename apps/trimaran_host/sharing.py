@@ -28,7 +28,7 @@ from trimaran.hooks.loader import Plugins, make_options
 from trimaran.hooks.storage import StorageError
 from trimaran.node import Node
 from trimaran_client.embedded.task_calls import LocalUnaryCall
-from trimaran_client.file_locks import LockFile
+from trimaran_client.process.file_locks import LockFile
 from trimaran_client.remote.endpoint import SOCKET_REQUEST
 from trimaran_etcd.frontend import EtcdFrontend
 from trimaran_etcd.listeners import BACKLOG, Listener

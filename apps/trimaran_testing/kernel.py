@@ -35,10 +35,10 @@ from trimaran.hooks.storage import StoragePlugin
 from trimaran.mvcc.batch import WriteBatch
 from trimaran.node import NodeConfig, open_directory
 from trimaran_client.client import Client
+from trimaran_client.data.requests import Delete, Get, Key, Put
+from trimaran_client.data.values import EventKind, KeyValue
 from trimaran_client.embedded.backend import EmbeddedBackend
 from trimaran_client.recipes.snapshot import save_snapshot
-from trimaran_client.requests import Delete, Get, Key, Put
-from trimaran_client.values import EventKind, KeyValue
 from trimaran_host.embedded.trio_node import EmbeddedNode, open_node
 from trimaran_settings.keywords import resolve
 from trimaran_testing.cluster import LocalCluster, QuietLog, launch_cluster, open_cluster

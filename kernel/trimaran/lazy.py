@@ -1,6 +1,6 @@
 """Modules that import their names on first use.
 
-The names are listed once, in the module's stub, one per line: `from trimaran_client.auth import Auth as Auth`. Type
+The names are listed once, in the module's stub, one per line: `from trimaran_client.admin.auth import Auth as Auth`. Type
 checkers and editors read the same lines. `from trimaran_client import *` adds the names of another such module.
 
 lazy_loader 0.6 cannot replace this: it only loads names from below the calling package, and its `attach_stub` rejects

@@ -1,6 +1,6 @@
 """etcd's operations as methods, for any backend, in the async library that the backend uses.
 
-Keys are text (UTF-8) or bytes, values are bytes; results are immutable (values.py). Errors are the classes of
+Keys are text (UTF-8) or bytes, values are bytes; results are immutable (data/values.py). Errors are the classes of
 `trimaran.api.errors`, one for each error of etcd; `error.retry_safe` is true if the request was definitely not applied.
 Every method may be cancelled. A write that was cancelled after it started may still take effect.
 """
@@ -16,19 +16,16 @@ from google.protobuf.message import Message
 
 from trimaran.api.errors import EmptyKey
 from trimaran.api.keyrange import KeyRange
-from trimaran_client.auth import Auth
-from trimaran_client.backend import Backend
-from trimaran_client.closing import lives_of
-from trimaran_client.cluster import Cluster
-from trimaran_client.counting import Counters
-from trimaran_client.durations import whole_seconds
-from trimaran_client.expiring import ExpiringPuts, checked_ttl
-from trimaran_client.expiring_rpc import ExpiringPut
-from trimaran_client.leasing import HeldLease, grant_lease, revoke_lease
-from trimaran_client.maintenance import Maintenance
-from trimaran_client.named import Named
-from trimaran_client.namespace import unwrapped
-from trimaran_client.requests import (
+from trimaran_client.admin.auth import Auth
+from trimaran_client.admin.cluster import Cluster
+from trimaran_client.admin.maintenance import Maintenance
+from trimaran_client.calls.backend import Backend
+from trimaran_client.calls.responses import Responses
+from trimaran_client.calls.scanning import Scan
+from trimaran_client.calls.watching import Watch
+from trimaran_client.data.durations import whole_seconds
+from trimaran_client.data.named import Named
+from trimaran_client.data.requests import (
     Compare,
     Delete,
     Get,
@@ -44,15 +41,7 @@ from trimaran_client.requests import (
     prefix_bounds,
     range_bounds,
 )
-from trimaran_client.responses import Responses
-from trimaran_client.scanning import Scan
-from trimaran_client.tasks import task_identity
-from trimaran_client.timeouts import one_call
-from trimaran_client.undo import times
-from trimaran_client.undo.history import History
-from trimaran_client.undo.revert import Revert, RevertRequest
-from trimaran_client.undo.times import TimeLike
-from trimaran_client.values import (
+from trimaran_client.data.values import (
     DeleteResult,
     KeyValue,
     LeaseGrant,
@@ -62,7 +51,18 @@ from trimaran_client.values import (
     RangePage,
     TxnResult,
 )
-from trimaran_client.watching import Watch
+from trimaran_client.keys.counting import Counters
+from trimaran_client.keys.expiring import ExpiringPuts, checked_ttl
+from trimaran_client.keys.expiring_rpc import ExpiringPut
+from trimaran_client.keys.namespace import unwrapped
+from trimaran_client.leases.leasing import HeldLease, grant_lease, revoke_lease
+from trimaran_client.life.closing import lives_of
+from trimaran_client.life.tasks import task_identity
+from trimaran_client.life.timeouts import one_call
+from trimaran_client.undo import times
+from trimaran_client.undo.history import History
+from trimaran_client.undo.revert import Revert, RevertRequest
+from trimaran_client.undo.times import TimeLike
 
 M = TypeVar("M", bound=Message)
 

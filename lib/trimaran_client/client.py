@@ -11,19 +11,19 @@ from datetime import timedelta
 from types import EllipsisType
 from typing import TypeVar, Unpack
 
-from trimaran_client.codec import Codec
+from trimaran_client.codecs.codec import Codec
+from trimaran_client.data.requests import KeyLike
+from trimaran_client.keys.namespace import NamespaceBackend
 from trimaran_client.locks.election import Election
 from trimaran_client.locks.lock import Lock
 from trimaran_client.locks.mutex import Mutex
 from trimaran_client.locks.semaphore import Permit
 from trimaran_client.locks.session import TTL_S, BaseSession, SessionClient
-from trimaran_client.namespace import NamespaceBackend
 from trimaran_client.periodic.job import PeriodicJob
 from trimaran_client.periodic.schedule import NextTime
 from trimaran_client.queues.priority_queue import PriorityQueue
 from trimaran_client.queues.queue import Queue
 from trimaran_client.queues.work_queue import WorkQueue, WorkQueueOptions
-from trimaran_client.requests import KeyLike
 from trimaran_client.typed import CodecView
 
 V = TypeVar("V")

@@ -80,11 +80,11 @@ from trimaran.api.errors import ValueProvided as ValueProvided
 from trimaran.api.errors import WatchCanceled as WatchCanceled
 from trimaran.api.errors import WritesPaused as WritesPaused
 from trimaran.api.errors import WrongDowngradeVersionFormat as WrongDowngradeVersionFormat
-from trimaran_client.leasing import LeaseLost as LeaseLost
+from trimaran_client.data.values import StoreReplaced as StoreReplaced
+from trimaran_client.data.values import WatchCompacted as WatchCompacted
+from trimaran_client.leases.leasing import LeaseLost as LeaseLost
 from trimaran_client.remote.failures import ConnectionLost as ConnectionLost
 from trimaran_client.remote.failures import MixedClusters as MixedClusters
 from trimaran_client.remote.failures import NotSent as NotSent
 from trimaran_client.undo.errors import HistoryCompacted as HistoryCompacted
 from trimaran_client.undo.errors import TimesUnavailable as TimesUnavailable
-from trimaran_client.values import StoreReplaced as StoreReplaced
-from trimaran_client.values import WatchCompacted as WatchCompacted

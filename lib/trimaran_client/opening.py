@@ -15,7 +15,7 @@ from typing import Any, Final, Generic, NoReturn, TypeVar
 import anyio
 
 from trimaran_client.client import Client
-from trimaran_client.tasks import spawn, wait_uninterrupted
+from trimaran_client.life.tasks import spawn, wait_uninterrupted
 
 C = TypeVar("C", bound=Client)
 

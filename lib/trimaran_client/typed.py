@@ -7,12 +7,12 @@ from datetime import timedelta
 from typing import Generic, TypeVar
 
 from trimaran_client.base_client import BaseClient
-from trimaran_client.codec import Codec, codec_of, decoded
+from trimaran_client.calls.watching import Watch
+from trimaran_client.codecs.codec import Codec, codec_of, decoded
+from trimaran_client.data.requests import KeyLike, encode_key, replacement
+from trimaran_client.data.values import DeleteResult, EventKind, PutResult
 from trimaran_client.following.live import Live
-from trimaran_client.requests import KeyLike, encode_key, replacement
-from trimaran_client.timeouts import one_call
-from trimaran_client.values import DeleteResult, EventKind, PutResult
-from trimaran_client.watching import Watch
+from trimaran_client.life.timeouts import one_call
 
 V = TypeVar("V")
 

@@ -177,7 +177,7 @@ def test_decisions_of_a_shared_store_import_no_io(module: str) -> None:
 
 def test_client_takes_clocks_and_randomness_from_its_system() -> None:
     """Otherwise a simulated run would not repeat. The simulator runs no thread, and reverts without a spool."""
-    exempt = ("trimaran_client.system", "trimaran_client.blocking", "trimaran_client.undo.spool")
+    exempt = ("trimaran_client.process.system", "trimaran_client.blocking", "trimaran_client.undo.spool")
     exempt += ("trimaran_host.shared.head_start",)  # only for the blocking client
     exempt += ("trimaran_host.shared.foreign_folder",)  # a simulated directory has one owner
     found = [

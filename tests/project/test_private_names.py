@@ -18,8 +18,8 @@ import trimaran
 from tests.build import REPOSITORY
 from trimaran.hooks.order import SharedLogError
 from trimaran_cipher import cipher
-from trimaran_client import system_tasks
 from trimaran_client.blocking import blocks as holding
+from trimaran_client.life import system_tasks
 from trimaran_h2 import headers
 from trimaran_postgresql import dial
 from trimaran_support.tls_files import TlsFileError, require_verified_chains

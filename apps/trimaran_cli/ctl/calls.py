@@ -19,12 +19,12 @@ from trimaran.platforms import IS_WINDOWS
 from trimaran_cli.ctl.exits import EXIT_ERROR
 from trimaran_cli.ctl.failures import failed
 from trimaran_cli.ctl.flags import Settings
+from trimaran_client.process.without_loop import NeedsLoop, complete_here
 from trimaran_client.remote.certificates import CertificateFiles
 from trimaran_client.remote.endpoint import parse_endpoint
 from trimaran_client.remote.first_attempt import FirstAttempts
 from trimaran_client.remote.settings import ChannelSettings
 from trimaran_client.remote.tokens import ClientToken
-from trimaran_client.without_loop import NeedsLoop, complete_here
 
 if TYPE_CHECKING:
     from trimaran_client.remote.connecting import RemoteClient

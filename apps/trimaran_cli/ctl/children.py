@@ -11,8 +11,8 @@ from __future__ import annotations
 from typing import Final, NamedTuple
 
 from trimaran.api.keyrange import END_OF_KEYS, prefix_end, prefix_range
-from trimaran_client.backend import Backend
-from trimaran_client.requests import Get
+from trimaran_client.calls.backend import Backend
+from trimaran_client.data.requests import Get
 
 _PAGE_KEYS_MIN: Final = 16
 _PAGE_KEYS_MAX: Final = 1_000

@@ -24,9 +24,9 @@ from trimaran_cli.ctl.printer_keys import counted, printable
 from trimaran_cli.ctl.progress import counting
 from trimaran_cli.ctl.ranges import key_bytes
 from trimaran_cli.interrupts import unwinding_on_signals
+from trimaran_client.calls.scanning import Pages
 from trimaran_client.client import Client
 from trimaran_client.recipes.snapshot import part_file_for
-from trimaran_client.scanning import Pages
 
 
 @command("export", words="PREFIX [FILE]")

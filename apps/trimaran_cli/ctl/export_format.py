@@ -15,8 +15,8 @@ from contextlib import closing, suppress
 from typing import Any, Final
 
 from trimaran_cli.ctl.json_reader import CHUNK_BYTES, JsonReader
+from trimaran_client.data.values import KeyValue
 from trimaran_client.undo.spool import Spool
-from trimaran_client.values import KeyValue
 
 FORMAT: Final = "trimaran-export/1"
 TAIL: Final = b"\n]}\n"

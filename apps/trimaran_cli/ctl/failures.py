@@ -7,7 +7,7 @@ from trimaran.api.errors import ApiError
 from trimaran_cli.ctl.denials import profile_step
 from trimaran_cli.ctl.exits import EXIT_BAD_CONNECTION, EXIT_ERROR, Failed
 from trimaran_cli.ctl.flags import current_endpoints
-from trimaran_client.batching import is_too_large
+from trimaran_client.data.batching import is_too_large
 from trimaran_client.remote.endpoint import is_directory
 from trimaran_client.remote.failures import ConnectionLost, MixedClusters, NotSent
 from trimaran_client.undo.errors import HistoryCompacted, TimesUnavailable

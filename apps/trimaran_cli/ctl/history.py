@@ -18,8 +18,8 @@ from trimaran_cli.ctl.ranges import one_key
 from trimaran_cli.ctl.session import run
 from trimaran_cli.values import TIME_HELP, TimeType
 from trimaran_client.client import Client
+from trimaran_client.data.values import Event, EventKind
 from trimaran_client.undo.history import Change
-from trimaran_client.values import Event, EventKind
 from trimaran_support.times import format_time
 
 

@@ -13,11 +13,11 @@ from typing import Final
 from trimaran.api.errors import ApiError
 from trimaran.api.keyrange import prefix_range
 from trimaran_cli.ctl.import_source import Rows
-from trimaran_client.backend import Backend
-from trimaran_client.batching import Batcher
-from trimaran_client.requests import Get, Txn
+from trimaran_client.calls.backend import Backend
+from trimaran_client.data.batching import Batcher
+from trimaran_client.data.requests import Get, Txn
+from trimaran_client.data.values import KeyValue, RangePage
 from trimaran_client.undo.steps import Differences, RevertAction, RevertStep, SourcePages
-from trimaran_client.values import KeyValue, RangePage
 
 #: The sizes of the stored values are unknown. With the default request limit, a response has at most 48 MiB.
 _READ_KEYS_MAX: Final = 32

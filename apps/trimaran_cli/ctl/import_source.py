@@ -17,9 +17,9 @@ from trimaran_cli.ctl.export_format import read_keys
 from trimaran_cli.ctl.json_reader import JsonReader
 from trimaran_cli.ctl.printer_keys import printable
 from trimaran_cli.ctl.progress import counting
-from trimaran_client.scanning import PAGE_BYTES
+from trimaran_client.calls.scanning import PAGE_BYTES
+from trimaran_client.data.values import KeyValue
 from trimaran_client.undo.spool import Spool
-from trimaran_client.values import KeyValue
 
 #: Its rows are named tuples as plain ones.
 Rows: TypeAlias = Spool[tuple[Any, ...]]

@@ -20,7 +20,7 @@ from trimaran_cli.ctl import lock_watchdog
 from trimaran_cli.ctl.exits import EXIT_LOCK_LOST, Failed
 from trimaran_cli.ctl.lock_job import NEEDS_TERMINAL, Job
 from trimaran_cli.interrupts import ending_signals, heeded
-from trimaran_client import lease_expiry
+from trimaran_client.leases import lease_expiry
 from trimaran_client.locks.mutex import Mutex
 from trimaran_client.locks.session import inner_session
 

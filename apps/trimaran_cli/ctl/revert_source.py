@@ -15,12 +15,12 @@ from trimaran.platforms import require_posix
 from trimaran_cli.ctl.exits import Failed, bad_args
 from trimaran_cli.ctl.progress import working
 from trimaran_cli.interrupts import unwinding_on_signals
+from trimaran_client.calls.scanning import PAGE_BYTES
 from trimaran_client.client import Client
-from trimaran_client.scanning import PAGE_BYTES
+from trimaran_client.data.values import KeyValue
+from trimaran_client.data.wire import key_value
 from trimaran_client.undo.spool import Spool
 from trimaran_client.undo.times import ask_times
-from trimaran_client.values import KeyValue
-from trimaran_client.wire import key_value
 from trimaran_support.times import parse_time
 
 

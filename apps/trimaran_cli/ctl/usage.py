@@ -21,12 +21,12 @@ from trimaran_cli.ctl.printer_keys import key_text
 from trimaran_cli.ctl.progress import counting
 from trimaran_cli.ctl.ranges import key_bytes
 from trimaran_cli.ctl.session import run
+from trimaran_client.calls.scanning import Pages
+from trimaran_client.calls.watching import Watch
 from trimaran_client.client import Client
-from trimaran_client.requests import prefix_bounds
-from trimaran_client.scanning import Pages
+from trimaran_client.data.requests import prefix_bounds
+from trimaran_client.data.values import EventKind, KeyValue
 from trimaran_client.undo.times import oldest_revision
-from trimaran_client.values import EventKind, KeyValue
-from trimaran_client.watching import Watch
 
 #: After this long without events, the server is asked whether the history has ended.
 _SILENCE_S: Final = 5.0

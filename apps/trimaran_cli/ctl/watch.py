@@ -33,10 +33,10 @@ from trimaran_cli.ctl.ranges import key_bytes
 from trimaran_cli.ctl.session import run
 from trimaran_cli.ctl.stdin import input_lines
 from trimaran_cli.ctl.values import Int64
+from trimaran_client.calls.watching import Watch
+from trimaran_client.data.requests import WatchFrom, prefix_bounds
+from trimaran_client.data.values import Event, EventKind, KeyValue, WatchBatch, WatchCompacted
 from trimaran_client.remote.connecting import RemoteClient
-from trimaran_client.requests import WatchFrom, prefix_bounds
-from trimaran_client.values import Event, EventKind, KeyValue, WatchBatch, WatchCompacted
-from trimaran_client.watching import Watch
 
 _BAD_NUMBER = "bad number of arguments"
 _CONFLICT = "bad number of arguments (found conflicting environment key)"

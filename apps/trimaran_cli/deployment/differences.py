@@ -19,7 +19,7 @@ from trimaran_cli.deployment.directory import shell_word
 from trimaran_cli.deployment.existing import Deployment, MemberFolder
 from trimaran_cli.deployment.issued import certificates_in, lists_in, newest_by_holder, recorded
 from trimaran_cli.deployment.plan import CONFIG_FILE, ISSUED_FILE, PROFILE, USERS_FOLDER
-from trimaran_client.values_cluster import Member
+from trimaran_client.data.values_cluster import Member
 from trimaran_diagnostics.member_files import REVOKES, UNREADABLE, Summary, summarize
 from trimaran_policy.roles import parse
 from trimaran_settings.config_file import REMOVAL_MARK

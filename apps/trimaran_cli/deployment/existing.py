@@ -26,8 +26,8 @@ from trimaran.hooks.transport import TransportPlugin, canonical, scheme_of
 from trimaran.node import NodeConfig
 from trimaran_cli.deployment.directory import members_in, require_complete, require_no_copy
 from trimaran_cli.deployment.plan import CONFIG_FILE, HOSTS_FOLDER, LOG_FILE, PROFILE, REMOVED_FOLDER
-from trimaran_client.file_locks import LockFile, is_locked
-from trimaran_client.values_cluster import Member
+from trimaran_client.data.values_cluster import Member
+from trimaran_client.process.file_locks import LockFile, is_locked
 from trimaran_settings.config_file import MARKS, REMOVAL_MARK, RESTORE_MARK, read_config_file
 from trimaran_settings.keywords import resolve
 from trimaran_settings.plugin_files import identified

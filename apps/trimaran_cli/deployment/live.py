@@ -21,9 +21,9 @@ from trimaran_cli.deployment.existing import Deployment, MemberFolder
 from trimaran_cli.deployment.plan import PROFILE
 from trimaran_client.blocking.adapters import inner_of
 from trimaran_client.blocking.remote_client import BlockingRemoteClient
+from trimaran_client.data.values_cluster import Member
 from trimaran_client.remote.backend import RemoteBackend
 from trimaran_client.remote.certificates import client_context
-from trimaran_client.values_cluster import Member
 
 _PATIENCE_S: Final = 60.0
 _POLL_S: Final = 0.25

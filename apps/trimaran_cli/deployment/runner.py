@@ -27,7 +27,7 @@ from trimaran_cli.deployment.directory import members_in, require_no_copy, shell
 from trimaran_cli.deployment.plan import CONFIG_FILE, LOG_FILE
 from trimaran_cli.deployment.remedies import after_failed_start
 from trimaran_cli.deployment.waiting import report_waiting
-from trimaran_client.file_locks import LockFile, is_locked
+from trimaran_client.process.file_locks import LockFile, is_locked
 from trimaran_settings.config_file import MARKS, REMOVAL_MARK
 
 _POLL_S: Final = 0.25

@@ -27,7 +27,7 @@ from trimaran_cli.deployment.directory import INCOMPLETE, writing_files
 from trimaran_cli.deployment.existing import MemberFolder
 from trimaran_cli.deployment.plan import CONFIG_FILE, Member
 from trimaran_cli.into_log import target_directory
-from trimaran_client.file_locks import is_locked
+from trimaran_client.process.file_locks import is_locked
 from trimaran_settings.config_file import INIT_MARK
 from trimaran_settings.plugin_files import loader_for
 from trimaran_settings.plugin_options import PluginOptions, overlaid

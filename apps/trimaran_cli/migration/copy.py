@@ -17,11 +17,11 @@ import anyio
 from trimaran_cli.ctl.clear_text import refusal_of_copy
 from trimaran_cli.migration.cutover import Follower, MigrationProgress
 from trimaran_cli.migration.fence import MigrationFailed, WriteFreeze, check_no_fence
+from trimaran_client.calls.scanning import Scan
 from trimaran_client.client import Client
+from trimaran_client.data.values import KeyValue
 from trimaran_client.recipes.mirror import Copy
 from trimaran_client.recipes.snapshot import PlaintextRefused, require_unencrypted
-from trimaran_client.scanning import Scan
-from trimaran_client.values import KeyValue
 
 
 @dataclass(frozen=True, slots=True)

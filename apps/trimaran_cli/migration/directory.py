@@ -32,11 +32,11 @@ from trimaran_cipher.cipher import new_key
 from trimaran_cipher.files import StreamEncoder
 from trimaran_cli.migration.cutover import Follower, MigrationProgress
 from trimaran_cli.migration.fence import MigrationFailed, WriteFreeze, check_no_fence
+from trimaran_client.calls.watching import Watch
 from trimaran_client.client import Client
+from trimaran_client.data.requests import Get
+from trimaran_client.data.values import Event, EventKind, StoreReplaced, WatchCompacted
 from trimaran_client.recipes.snapshot import PlaintextRefused, require_unencrypted, save_snapshot
-from trimaran_client.requests import Get
-from trimaran_client.values import Event, EventKind, StoreReplaced, WatchCompacted
-from trimaran_client.watching import Watch
 from trimaran_host.embedded.trio_node import NodeSettings, make_config
 from trimaran_tools.catch_up import CatchUpDirectory, CatchUpError, Change
 from trimaran_tools.new_directory import NewDirectory

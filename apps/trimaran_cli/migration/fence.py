@@ -16,7 +16,7 @@ import anyio
 from trimaran.api import errors
 from trimaran.api import messages as pb
 from trimaran_client.client import Client
-from trimaran_client.values_maintenance import AlarmKind
+from trimaran_client.data.values_maintenance import AlarmKind
 
 _ALARM = "/etcdserverpb.Maintenance/Alarm"
 

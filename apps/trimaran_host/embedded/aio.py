@@ -19,21 +19,21 @@ import anyio.lowlevel
 
 from trimaran.hooks.loader import Plugins
 from trimaran.hooks.log import Logger
-from trimaran_client.backend import Backend, CallOptions, LeaseHold, ResponseStream, Stage, WatchStream
+from trimaran_client.calls.backend import Backend, CallOptions, LeaseHold, ResponseStream, Stage, WatchStream
 from trimaran_client.client import Client
-from trimaran_client.closing import life_of
-from trimaran_client.durations import seconds
+from trimaran_client.data.durations import seconds
+from trimaran_client.data.named import shown_name
+from trimaran_client.data.requests import WatchFrom
+from trimaran_client.data.values import KeyValue, LeaseGrant, WatchBatch
 from trimaran_client.embedded.backend import EmbeddedBackend
 from trimaran_client.embedded.deadlines import bounded
 from trimaran_client.embedded.posted import PostedBackend, PostedCalls
-from trimaran_client.named import shown_name
+from trimaran_client.life.closing import life_of
+from trimaran_client.life.tasks import wait_uninterrupted
 from trimaran_client.opening import Opening, OpeningBlock
-from trimaran_client.requests import WatchFrom
-from trimaran_client.tasks import wait_uninterrupted
 from trimaran_client.threads.crossing import PortalCall
 from trimaran_client.threads.mailbox import Mailbox
 from trimaran_client.threads.portal import Portal, Receiver, Source
-from trimaran_client.values import KeyValue, LeaseGrant, WatchBatch
 from trimaran_host.embedded.aio_tasks import in_running_loop
 from trimaran_host.embedded.threaded import open_for_threads
 from trimaran_host.embedded.trio_node import EmbeddedNode, NodeSettings, open_node

@@ -18,7 +18,7 @@ import trio
 
 from trimaran.hooks.tasks import Task, TaskFunction
 from trimaran_client.client import Client
-from trimaran_client.closing import life_of
+from trimaran_client.life.closing import life_of
 from trimaran_client.threads.portal import Portal, Runner
 
 #: How often to check whether the program has closed its loop, which would never report a task's end.

@@ -12,23 +12,23 @@ from trimaran.api.errors import ApiError
 from trimaran.clock import monotonic
 from trimaran.hooks.loader import Plugins
 from trimaran.hooks.log import Logger
-from trimaran_client.backend import CallOptions
 from trimaran_client.blocking.client import OpenClient
 from trimaran_client.blocking.routes import OnCallingThread
 from trimaran_client.blocking.waiting import call_in
+from trimaran_client.calls.backend import CallOptions
 from trimaran_client.client import Client
-from trimaran_client.durations import seconds
+from trimaran_client.data.durations import seconds
+from trimaran_client.data.requests import WatchFrom
+from trimaran_client.data.values import KeyValue, LeaseGrant
 from trimaran_client.embedded.backend import EmbeddedBackend
 from trimaran_client.embedded.deadlines import bounded
 from trimaran_client.embedded.posted import PostedBackend, PostedCalls
-from trimaran_client.expiring_rpc import (
+from trimaran_client.keys.expiring_rpc import (
     ExpiringPut,
     ExpiringResult,
     send_expiring_without_loop,
 )
-from trimaran_client.requests import WatchFrom
 from trimaran_client.threads.portal import Portal
-from trimaran_client.values import KeyValue, LeaseGrant
 from trimaran_host.embedded.threaded import open_for_threads
 from trimaran_host.embedded.trio_node import EmbeddedNode, NodeSettings, open_node
 

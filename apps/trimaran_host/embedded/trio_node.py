@@ -16,8 +16,8 @@ from trimaran.hooks.loader import Plugins
 from trimaran.hooks.log import Logger
 from trimaran.node import Node, NodeConfig
 from trimaran_client.client import Client
-from trimaran_client.closing import life_of
 from trimaran_client.embedded.backend import EmbeddedBackend
+from trimaran_client.life.closing import life_of
 from trimaran_client.opening import Opening, OpeningBlock
 from trimaran_host.starting.program import run_node
 from trimaran_host.starting.sequence import is_running

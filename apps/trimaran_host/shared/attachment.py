@@ -22,13 +22,13 @@ from trimaran.disk.datadir import is_open_here
 from trimaran.failures import StartupError
 from trimaran.file_status import exists, seems
 from trimaran.hooks.storage import StorageError
-from trimaran_client.file_locks import is_locked
-from trimaran_client.holders import Holders
-from trimaran_client.log_relay import LOG
+from trimaran_client.life.holders import Holders
+from trimaran_client.life.tasks import Tasks
+from trimaran_client.process.file_locks import is_locked
+from trimaran_client.process.log_relay import LOG
+from trimaran_client.process.system import SYSTEM
 from trimaran_client.remote.endpoint import ServerEndpoint, parse_endpoint
 from trimaran_client.remote.visits import Visits
-from trimaran_client.system import SYSTEM
-from trimaran_client.tasks import Tasks
 from trimaran_host.shared.decision import Facts, OwnState, Role, Step, StoreState
 from trimaran_host.shared.differences import conflict, log_standing, unprotected
 from trimaran_host.shared.launch import launch, leave

@@ -12,9 +12,9 @@ from contextlib import nullcontext
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Unpack
 
-from trimaran_client.durations import seconds
+from trimaran_client.data.durations import seconds
+from trimaran_client.life.timeouts import TIMEOUT_S
 from trimaran_client.threads.monkeypatching import check_not_patched
-from trimaran_client.timeouts import TIMEOUT_S
 from trimaran_host.shared.head_start import head_start
 from trimaran_host.shared.plan import OPEN_TIMEOUT_S
 

@@ -14,7 +14,7 @@ from collections.abc import Collection
 from contextlib import suppress
 from typing import Final, NamedTuple
 
-from trimaran_client.log_relay import LOG
+from trimaran_client.process.log_relay import LOG
 from trimaran_host.shared.decision import Facts, StoreState
 from trimaran_host.shared.plan import Plan
 from trimaran_host.shared.releases import is_too_old

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from trimaran.file_status import is_file
-from trimaran_client.file_locks import NO_FORK, LockFile, is_locked
+from trimaran_client.process.file_locks import NO_FORK, LockFile, is_locked
 
 #: How often a process looks at a folder that another one of its user may be taking over, and the pause in between.
 _ATTEMPTS: Final = 50

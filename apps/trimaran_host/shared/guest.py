@@ -19,9 +19,9 @@ import anyio
 import trimaran
 from trimaran.failures import StartupError
 from trimaran.file_status import is_file, seems
+from trimaran_client.process.system import SYSTEM
 from trimaran_client.remote.connecting import EtcdctlConnection, RemoteClient
 from trimaran_client.remote.endpoint import ServerEndpoint
-from trimaran_client.system import SYSTEM
 from trimaran_host.shared.decision import OwnState, Role, Step, StoreState
 from trimaran_host.shared.launch import launch, leave
 from trimaran_host.shared.participant import Participant

@@ -18,7 +18,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 from trimaran.failures import StartupError
-from trimaran_client.timeouts import GRACE_S
+from trimaran_client.life.timeouts import GRACE_S
 from trimaran_host.shared.decision import Role, Step, StoreState
 from trimaran_host.shared.launch import HOSTED, launched
 from trimaran_host.shared.participant import POLL_S, Participant

@@ -28,10 +28,10 @@ import trimaran
 from trimaran.disk.forks import release_in_children
 from trimaran.failures import StartupError
 from trimaran.file_status import exists, seems
-from trimaran_client.file_locks import NO_FORK, LockFile, is_locked
-from trimaran_client.in_progress import in_progress
-from trimaran_client.log_relay import LOG
-from trimaran_client.system import NO_SIGNAL
+from trimaran_client.life.in_progress import in_progress
+from trimaran_client.process.file_locks import NO_FORK, LockFile, is_locked
+from trimaran_client.process.log_relay import LOG
+from trimaran_client.process.system import NO_SIGNAL
 from trimaran_host.shared.decision import Role, Step
 from trimaran_host.shared.participant import Participant
 from trimaran_host.shared.plan import Plan

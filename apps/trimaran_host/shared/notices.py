@@ -16,8 +16,8 @@ from typing import Any, Final
 import anyio
 
 from trimaran.hooks.log import Logger
-from trimaran_client.log_relay import NODE_LOG
-from trimaran_client.system import SYSTEM
+from trimaran_client.process.log_relay import NODE_LOG
+from trimaran_client.process.system import SYSTEM
 from trimaran_host.shared.run_directory import RunDirectory
 
 _FILE: Final = "notices"

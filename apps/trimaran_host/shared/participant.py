@@ -15,8 +15,8 @@ from typing import Final
 
 import anyio
 
-from trimaran_client.file_locks import LockFile
-from trimaran_client.system import SYSTEM
+from trimaran_client.process.file_locks import LockFile
+from trimaran_client.process.system import SYSTEM
 from trimaran_host.shared.decision import HOSTS, Facts, OwnState, Role, Step, StoreState, decide, terms_on_joining
 from trimaran_host.shared.run_directory import ClientFile, RunDirectory
 from trimaran_host.shared.terms import Terms

@@ -7,7 +7,7 @@ from typing import Any, Final, Self
 
 import anyio
 
-from trimaran_client.log_relay import LOG
+from trimaran_client.process.log_relay import LOG
 from trimaran_client.remote.connecting import RemoteClient, connect, parse_endpoints
 from trimaran_host.shared.profile import read_profile
 

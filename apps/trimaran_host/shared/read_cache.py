@@ -23,11 +23,11 @@ import anyio
 
 from trimaran.backoff import Backoff
 from trimaran.disk.forks import release_in_children
-from trimaran_client.backend import CALL_METADATA
-from trimaran_client.log_relay import LOG
+from trimaran_client.calls.backend import CALL_METADATA
+from trimaran_client.data.values import KeyValue
+from trimaran_client.process.log_relay import LOG
+from trimaran_client.process.system import SYSTEM, SharedSocket
 from trimaran_client.remote.caller import RemoteCaller
-from trimaran_client.system import SYSTEM, SharedSocket
-from trimaran_client.values import KeyValue
 from trimaran_host.shared.counters import FORMAT, SIZE_BYTES, SOCKET, slot_of
 from trimaran_host.shared.run_directory import ClientFile, RunDirectory
 from trimaran_support.socket_paths import socket_address

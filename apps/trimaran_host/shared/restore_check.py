@@ -21,7 +21,7 @@ from trimaran_backup import trimaran_tasks
 from trimaran_backup.errors import ArchiveError
 from trimaran_backup.returning import Currency, currency_of
 from trimaran_backup.tenure import read_tenure
-from trimaran_client.log_relay import LOG
+from trimaran_client.process.log_relay import LOG
 from trimaran_host.shared.decision import Facts
 from trimaran_host.shared.differences import not_restored
 from trimaran_host.shared.plan import Plan

@@ -47,8 +47,8 @@ from trimaran.disk.fsync import replace_file
 from trimaran.failures import StartupError
 from trimaran.file_status import exists
 from trimaran.hooks.storage import StorageError, StorageLockedError
-from trimaran_client.file_locks import NO_FORK, LockFile, is_locked, local_lock_option
-from trimaran_client.log_relay import LOG
+from trimaran_client.process.file_locks import NO_FORK, LockFile, is_locked, local_lock_option
+from trimaran_client.process.log_relay import LOG
 from trimaran_client.remote.endpoint import DIRECTORY_SOCKET, GUEST_LOCK, creation_advice, request_socket
 from trimaran_host.shared.decision import Facts, StoreState
 from trimaran_host.shared.terms import StoreConflictError, Terms

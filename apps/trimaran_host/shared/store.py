@@ -14,12 +14,12 @@ from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Final, Unpack
 
 import trimaran
-from trimaran_client.durations import seconds
-from trimaran_client.log_relay import LOG
+from trimaran_client.data.durations import seconds
+from trimaran_client.life.timeouts import GRACE_S, TIMEOUT_S
 from trimaran_client.opening import prepare_loop
+from trimaran_client.process.log_relay import LOG
 from trimaran_client.remote.connecting import STAYS_WITH_HOST, RemoteClient, connect
 from trimaran_client.remote.endpoint import ServerEndpoint, parse_endpoint
-from trimaran_client.timeouts import GRACE_S, TIMEOUT_S
 from trimaran_host.shared import profile
 from trimaran_host.shared.attachment import Attachment
 from trimaran_host.shared.launch import HOSTED

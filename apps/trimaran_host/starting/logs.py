@@ -9,7 +9,7 @@ from typing import Any
 
 from trimaran.hooks.log import Logger
 from trimaran.node import ConfigError
-from trimaran_client import log_relay
+from trimaran_client.process import log_relay
 from trimaran_settings.model import LOG_LEVELS
 
 

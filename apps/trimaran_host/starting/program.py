@@ -22,9 +22,9 @@ from trimaran.hooks.log import Logger
 from trimaran.node import Node
 from trimaran.platforms import require_posix
 from trimaran_backup.launcher import LONG_STOP_S, Launcher
-from trimaran_client.in_progress import in_progress
+from trimaran_client.life.in_progress import in_progress
+from trimaran_client.process.system import SYSTEM
 from trimaran_client.remote.visits import has_visitors
-from trimaran_client.system import SYSTEM
 from trimaran_host.starting.discovery import Discovery
 from trimaran_host.starting.logs import node_logger
 from trimaran_host.starting.sequence import start_node

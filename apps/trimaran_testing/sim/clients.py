@@ -17,10 +17,10 @@ from typing import TYPE_CHECKING, Any, Final
 from trimaran.api import errors
 from trimaran.api import messages as pb
 from trimaran.api.errors import ApiError
-from trimaran_client import wire
+from trimaran_client.data import wire
+from trimaran_client.data.requests import Delete, Get, Key, Put, Txn, WatchFrom
+from trimaran_client.data.values import LeaseGrant, RangePage
 from trimaran_client.remote.failures import NotSent
-from trimaran_client.requests import Delete, Get, Key, Put, Txn, WatchFrom
-from trimaran_client.values import LeaseGrant, RangePage
 from trimaran_testing.sim import rpc
 from trimaran_testing.sim.access import APP, ROOT, SIGNED_OUT
 from trimaran_testing.sim.call import SimCall

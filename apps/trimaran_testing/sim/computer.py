@@ -24,7 +24,7 @@ import trio.testing
 
 from trimaran.runtime.base.system import SYSTEM, System
 from trimaran.runtime.base.worker import Arrivals, Worker, result_of
-from trimaran_client import system as client
+from trimaran_client.process import system as client
 from trimaran_host.embedded.trio_node import EmbeddedNode, open_node
 from trimaran_testing.sim.programs.environment import client_system
 from trimaran_testing.sim.system import EPOCH_S

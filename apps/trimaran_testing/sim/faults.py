@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING
 
 from trimaran.api import messages as pb
-from trimaran_client.requests import Get
+from trimaran_client.data.requests import Get
 from trimaran_testing.sim.administration import Administration
 from trimaran_testing.sim.clients import Administrator, WatchingClient
 from trimaran_testing.sim.diagnosing import diagnose

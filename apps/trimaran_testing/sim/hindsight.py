@@ -13,8 +13,8 @@ from itertools import groupby
 
 from trimaran.api import messages as pb
 from trimaran.mvcc.revision import Revision
-from trimaran_client import wire
-from trimaran_client.values import KeyValue
+from trimaran_client.data import wire
+from trimaran_client.data.values import KeyValue
 from trimaran_testing.sim import model
 from trimaran_testing.sim.history import CallOutcome, History
 from trimaran_testing.sim.rpc import writes

@@ -14,8 +14,8 @@ from enum import Enum
 from typing import Any, NamedTuple
 
 from trimaran.api.errors import ApiError
-from trimaran_client.requests import WatchFrom
-from trimaran_client.values import Event
+from trimaran_client.data.requests import WatchFrom
+from trimaran_client.data.values import Event
 from trimaran_testing.sim.rpc import Request, Result, brief
 
 

@@ -13,8 +13,8 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
-from trimaran_client.requests import Delete, Get, Put, Txn
-from trimaran_client.values import EventKind, LeaseGrant
+from trimaran_client.data.requests import Delete, Get, Put, Txn
+from trimaran_client.data.values import EventKind, LeaseGrant
 from trimaran_testing.sim.history import CallOutcome, Operation
 from trimaran_testing.sim.rpc import Grant, KeepAlive, Revoke, keys_of, ops_of
 from trimaran_testing.sim.serializability import is_local

@@ -26,8 +26,8 @@ from dataclasses import replace
 from math import inf
 from typing import Final, NamedTuple
 
-from trimaran_client.requests import Compare, Delete, Get, Put, Relation, Target, Txn, encode_key
-from trimaran_client.values import DeleteResult, KeyValue, PutResult, RangePage, TxnResult
+from trimaran_client.data.requests import Compare, Delete, Get, Put, Relation, Target, Txn, encode_key
+from trimaran_client.data.values import DeleteResult, KeyValue, PutResult, RangePage, TxnResult
 from trimaran_testing.sim import model
 from trimaran_testing.sim.history import CallOutcome, History, Operation
 from trimaran_testing.sim.rpc import Request, Result, Revoke, keys_of, ops_of, writes

@@ -12,8 +12,8 @@ from collections.abc import Callable, Mapping
 from typing import Any, Final
 
 from trimaran.api.keyrange import KeyRange
-from trimaran_client.requests import Compare, Delete, Get, Op, Put, Relation, Target, Txn, encode_key
-from trimaran_client.values import (
+from trimaran_client.data.requests import Compare, Delete, Get, Op, Put, Relation, Target, Txn, encode_key
+from trimaran_client.data.values import (
     DeleteResult,
     Event,
     EventKind,

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import defaultdict
 from typing import Final
 
-from trimaran_client.requests import Put, encode_key
+from trimaran_client.data.requests import Put, encode_key
 from trimaran_testing.sim.history import CallOutcome, History, Operation
 from trimaran_testing.sim.rpc import ops_of
 from trimaran_testing.sim.timeline import all_shown, changes

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from trimaran.api import messages as pb
 from trimaran.api.errors import ApiError
-from trimaran_client.requests import Delete, Put, Txn
+from trimaran_client.data.requests import Delete, Put, Txn
 from trimaran_testing.sim.access import APP
 from trimaran_testing.sim.call import SimCall
 from trimaran_testing.sim.clients import Administrator

@@ -1,7 +1,7 @@
 """The requests of recorded clients and their RPCs, with the client's own types, encoding and decoding.
 
-Pure. Gets, puts, deletes and transactions are those of trimaran_client.requests, all results those of
-trimaran_client.values. This module adds the other checked parts of the API, for which the client has methods but no
+Pure. Gets, puts, deletes and transactions are those of trimaran_client.data.requests, all results those of
+trimaran_client.data.values. This module adds the other checked parts of the API, for which the client has methods but no
 types. It does not know how the bytes are sent, so it is also used for records of real clusters. Checkers support only
 this: transactions are not nested, compare single keys, and do not read old revisions.
 """
@@ -15,9 +15,9 @@ from typing import Any, Final, NamedTuple
 
 from trimaran.api import messages as pb
 from trimaran.api.keyrange import KeyRange
-from trimaran_client import wire
-from trimaran_client.requests import Delete, Get, Put, Txn, WatchFrom, encode_key
-from trimaran_client.values import LeaseGrant, LeaseInfo, OpResult, TxnResult
+from trimaran_client.data import wire
+from trimaran_client.data.requests import Delete, Get, Put, Txn, WatchFrom, encode_key
+from trimaran_client.data.values import LeaseGrant, LeaseInfo, OpResult, TxnResult
 
 
 @dataclass(frozen=True, slots=True)

@@ -24,7 +24,7 @@ from trimaran.api import messages as pb
 from trimaran.member.base.config import MemberConfig
 from trimaran.runtime.base.config import AUTO, EXISTING
 from trimaran.state.membership import MemberInfo
-from trimaran_client.requests import Get, Put
+from trimaran_client.data.requests import Get, Put
 from trimaran_testing.sim import rpc
 from trimaran_testing.sim.checks import check_history
 from trimaran_testing.sim.links import peer_url

@@ -12,7 +12,7 @@ from __future__ import annotations
 from typing import Final
 
 from trimaran.api.errors import Compacted
-from trimaran_client.requests import Get, Txn
+from trimaran_client.data.requests import Get, Txn
 from trimaran_testing.sim.history import CallOutcome, History, Moment, Operation
 from trimaran_testing.sim.rpc import ops_of
 from trimaran_testing.sim.timeline import PLACED, SERIALIZABILITY, Timeline, changes

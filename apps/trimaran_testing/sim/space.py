@@ -7,7 +7,7 @@ from random import Random
 from typing import TYPE_CHECKING, Final
 
 from trimaran.api import messages as pb
-from trimaran_client.requests import Delete, Put
+from trimaran_client.data.requests import Delete, Put
 from trimaran_testing.sim.access import APP
 from trimaran_testing.sim.clients import Administrator
 from trimaran_testing.sim.loop import SECOND_US

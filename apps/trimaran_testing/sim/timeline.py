@@ -15,8 +15,8 @@ from dataclasses import replace
 from typing import Final
 
 from trimaran.api.keyrange import KeyRange
-from trimaran_client.requests import Delete, Get, Put, Txn, encode_key
-from trimaran_client.values import DeleteResult, Event, EventKind, KeyValue, PutResult, RangePage, TxnResult
+from trimaran_client.data.requests import Delete, Get, Put, Txn, encode_key
+from trimaran_client.data.values import DeleteResult, Event, EventKind, KeyValue, PutResult, RangePage, TxnResult
 from trimaran_testing.sim import model
 from trimaran_testing.sim.history import (
     Batch,

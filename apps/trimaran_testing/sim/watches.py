@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator
 from itertools import pairwise
 from typing import Final
 
-from trimaran_client.values import Event, EventKind
+from trimaran_client.data.values import Event, EventKind
 from trimaran_testing.sim.history import (
     Batch,
     Closed,

@@ -21,7 +21,7 @@ from trimaran.hooks.storage import StorageError, StorageForeignError
 from trimaran.runtime.base.config import AUTO, EXISTING, NEW, ConfigError
 from trimaran.runtime.failure import NodeError, NodeRemovedError
 from trimaran.state.membership import MemberInfo, cluster_id, initial_members
-from trimaran_client.requests import Get
+from trimaran_client.data.requests import Get
 from trimaran_testing.sim.access import APP, Access
 from trimaran_testing.sim.auto_join import AutoJoin
 from trimaran_testing.sim.backup import Backup

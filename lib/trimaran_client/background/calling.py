@@ -16,7 +16,7 @@ import anyio.to_thread
 
 from trimaran.failures import failures_of
 from trimaran_client.background.databases import clean_connections, with_clean_connections
-from trimaran_client.kinds import is_generator_function
+from trimaran_client.data.kinds import is_generator_function
 from trimaran_client.locks.inner_claim import InnerClaim
 
 

@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Awaitable, Iterator
 from contextlib import AsyncExitStack, contextmanager, suppress
 
-from trimaran_client.django_connections import close_django_connections, uses_django
-from trimaran_client.log_relay import LOG
-from trimaran_client.tasks import in_asyncio_task
+from trimaran_client.life.tasks import in_asyncio_task
+from trimaran_client.process.django_connections import close_django_connections, uses_django
+from trimaran_client.process.log_relay import LOG
 
 
 @contextmanager

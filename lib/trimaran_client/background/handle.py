@@ -8,9 +8,9 @@ import anyio
 
 from trimaran_client.background.terminating import Sigterm, catching_sigterm
 from trimaran_client.background.worker import BaseWorker
-from trimaran_client.closing import CURRENT_WORKER
-from trimaran_client.forking import Process
-from trimaran_client.timeouts import GRACE_S
+from trimaran_client.life.closing import CURRENT_WORKER
+from trimaran_client.life.timeouts import GRACE_S
+from trimaran_client.process.forking import Process
 
 _SIGNAL_POLL_S: Final = 0.1
 

@@ -17,17 +17,17 @@ from typing import Final, TypeVar
 import anyio
 
 from trimaran.api.errors import ApiError, NoSpace, PermissionDenied
-from trimaran_client.backend import Backend
 from trimaran_client.background.calling import JobFunction
-from trimaran_client.closed import ClientClosed, running_loop
-from trimaran_client.closing import CURRENT_WORKER, drain_limit_s, life_of
-from trimaran_client.in_progress import Doer, in_progress
-from trimaran_client.leasing import LeaseLost
+from trimaran_client.calls.backend import Backend
+from trimaran_client.calls.outage import RETRY_S, is_closed, is_outage
+from trimaran_client.data.wall_clock import CLOCK_POLL_S
+from trimaran_client.leases.leasing import LeaseLost
+from trimaran_client.life.closed import ClientClosed, running_loop
+from trimaran_client.life.closing import CURRENT_WORKER, drain_limit_s, life_of
+from trimaran_client.life.in_progress import Doer, in_progress
+from trimaran_client.life.tasks import Stage, spawn
 from trimaran_client.locks.inner_claim import InnerClaim
-from trimaran_client.log_relay import LOG
-from trimaran_client.outage import RETRY_S, is_closed, is_outage
-from trimaran_client.tasks import Stage, spawn
-from trimaran_client.wall_clock import CLOCK_POLL_S
+from trimaran_client.process.log_relay import LOG
 
 T = TypeVar("T")
 

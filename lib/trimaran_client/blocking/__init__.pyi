@@ -11,5 +11,5 @@ from trimaran_client.blocking.undoing import BlockingRevert as BlockingRevert
 from trimaran_client.blocking.watching import BlockingHeldLease as BlockingHeldLease
 from trimaran_client.blocking.watching import BlockingScan as BlockingScan
 from trimaran_client.blocking.watching import BlockingWatch as BlockingWatch
-from trimaran_client.closed import ClientClosed as ClientClosed
+from trimaran_client.life.closed import ClientClosed as ClientClosed
 from trimaran_client.threads.portal import ForkedClient as ForkedClient

@@ -12,9 +12,9 @@ from typing import Any, Concatenate, ParamSpec, TypeVar
 
 from trimaran_client.blocking.adapters import Adapter
 from trimaran_client.blocking.waiting import complete
-from trimaran_client.closed import ClientClosed
-from trimaran_client.detached import IF_MISSED
-from trimaran_client.holders import CALLING_THREAD
+from trimaran_client.life.closed import ClientClosed
+from trimaran_client.life.detached import IF_MISSED
+from trimaran_client.life.holders import CALLING_THREAD
 from trimaran_client.threads.crossing import PortalCall
 from trimaran_client.threads.portal import Portal
 

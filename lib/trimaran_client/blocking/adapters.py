@@ -24,11 +24,11 @@ from trimaran_client.blocking.binding import Binding
 from trimaran_client.blocking.blocks import BlockManager, EnteredBlock, Entering
 from trimaran_client.blocking.pulling import Pull
 from trimaran_client.blocking.waiting import call_in
-from trimaran_client.closed import ClientClosed
-from trimaran_client.durations import seconds
-from trimaran_client.kinds import ForThreads
-from trimaran_client.log_relay import LOG
-from trimaran_client.named import Named, shown_name
+from trimaran_client.data.durations import seconds
+from trimaran_client.data.kinds import ForThreads
+from trimaran_client.data.named import Named, shown_name
+from trimaran_client.life.closed import ClientClosed
+from trimaran_client.process.log_relay import LOG
 from trimaran_client.threads.portal import Portal
 
 A = TypeVar("A", bound=AsyncIterator[Any])

@@ -25,14 +25,14 @@ import anyio
 import trio
 
 from trimaran_client.blocking.waiting import LOSSES, begin, held_back_after_loss, wait_unless_lost
-from trimaran_client.closed import ClientClosed
-from trimaran_client.detached import Missed
-from trimaran_client.holders import CALLING_THREAD, Outlasted
+from trimaran_client.life.closed import ClientClosed
+from trimaran_client.life.detached import Missed
+from trimaran_client.life.holders import CALLING_THREAD, Outlasted
+from trimaran_client.life.timeouts import GRACE_S
 from trimaran_client.locks.claim import claim_of
 from trimaran_client.locks.inner_claim import InnerClaim
 from trimaran_client.threads.crossing import Outcome, PortalCall, wait_any
 from trimaran_client.threads.portal import Portal
-from trimaran_client.timeouts import GRACE_S
 
 B = TypeVar("B")
 C = TypeVar("C")

@@ -6,10 +6,10 @@ from typing import TypeVar
 
 from google.protobuf.message import Message
 
-from trimaran_client.backend import Backend
 from trimaran_client.blocking.adapters import Adapter, PullingAdapter
 from trimaran_client.blocking.waiting import call_in
-from trimaran_client.responses import Responses
+from trimaran_client.calls.backend import Backend
+from trimaran_client.calls.responses import Responses
 
 M = TypeVar("M", bound=Message)
 

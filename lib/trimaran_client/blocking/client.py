@@ -36,17 +36,17 @@ from trimaran_client.blocking.undoing import BlockingHistory, BlockingRevert
 from trimaran_client.blocking.waiting import call_in, may_be_lost
 from trimaran_client.blocking.watching import BlockingHeldLease, BlockingScan, BlockingWatch
 from trimaran_client.client import Client
-from trimaran_client.closing import lives_of
-from trimaran_client.codec import Codec
-from trimaran_client.counting import UncontendedCounters
+from trimaran_client.codecs.codec import Codec
+from trimaran_client.data.requests import Delete, Get, KeyLike, Op, Put, Txn, encode_key
+from trimaran_client.data.values import DeleteResult, OpResult, PutResult, RangePage, TxnResult
+from trimaran_client.keys.counting import UncontendedCounters
+from trimaran_client.life.closing import lives_of
+from trimaran_client.life.timeouts import CallTimeout, ending_at
 from trimaran_client.locks.session import TTL_S
 from trimaran_client.periodic.schedule import NextTime
+from trimaran_client.process.without_loop import NeedsLoop, complete_here
 from trimaran_client.queues.work_queue import WorkQueueOptions
-from trimaran_client.requests import Delete, Get, KeyLike, Op, Put, Txn, encode_key
 from trimaran_client.threads.portal import Portal
-from trimaran_client.timeouts import CallTimeout, ending_at
-from trimaran_client.values import DeleteResult, OpResult, PutResult, RangePage, TxnResult
-from trimaran_client.without_loop import NeedsLoop, complete_here
 
 M = TypeVar("M", bound=Message)
 P = ParamSpec("P")

@@ -14,15 +14,15 @@ from typing import Any, TypeVar
 
 from trimaran.api.errors import ApiError, StatusCode
 from trimaran.clock import monotonic
-from trimaran_client.backend import CALL_METADATA, CallOptions
 from trimaran_client.blocking.pool import Pool
 from trimaran_client.blocking.routes import OnCallingThread
 from trimaran_client.blocking.waiting import call_in
-from trimaran_client.closed import ClientClosed
+from trimaran_client.calls.backend import CALL_METADATA, CallOptions
+from trimaran_client.life.closed import ClientClosed
+from trimaran_client.life.timeouts import ending_at
 from trimaran_client.remote.caller import RemoteCaller
 from trimaran_client.remote.retrying import READ_ONLY, RetryVerdict, adjust_retry_safe, classify_error
 from trimaran_client.threads.portal import ForkedClient, Portal
-from trimaran_client.timeouts import ending_at
 
 T = TypeVar("T")
 

@@ -15,20 +15,20 @@ from typing import Any, TypeVar
 
 from trimaran.api.errors import ApiError
 from trimaran.clock import monotonic
-from trimaran_client.backend import Backend
 from trimaran_client.base_client import BaseClient
 from trimaran_client.blocking.blocks import Body, EnteredBlock
 from trimaran_client.blocking.routes import until
 from trimaran_client.blocking.waiting import may_be_lost
-from trimaran_client.closing import lives_of
-from trimaran_client.lifetime import NotOpen
+from trimaran_client.calls.backend import Backend
+from trimaran_client.calls.outage import is_closed
+from trimaran_client.life.closing import lives_of
+from trimaran_client.life.lifetime import NotOpen
+from trimaran_client.life.timeouts import GRACE_S
 from trimaran_client.locks.block import ClaimBlock
 from trimaran_client.locks.claim_request import Attempt
 from trimaran_client.locks.deadline import responding_s
-from trimaran_client.outage import is_closed
+from trimaran_client.process.without_loop import complete_here
 from trimaran_client.threads.portal import Portal
-from trimaran_client.timeouts import GRACE_S
-from trimaran_client.without_loop import complete_here
 
 C = TypeVar("C")
 

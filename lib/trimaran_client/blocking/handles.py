@@ -6,14 +6,14 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, TypeVar
 
-from trimaran_client.backend import Backend
 from trimaran_client.background.calling import JobFunction
 from trimaran_client.background.handle import Handle, wait_until_stopped
 from trimaran_client.background.terminating import catching_sigterm
 from trimaran_client.blocking.adapters import Adapter, blocking, run_on_thread, same_as
-from trimaran_client.closed import ClientClosed
-from trimaran_client.closing import lives_of
-from trimaran_client.in_progress import prepare_for_exit
+from trimaran_client.calls.backend import Backend
+from trimaran_client.life.closed import ClientClosed
+from trimaran_client.life.closing import lives_of
+from trimaran_client.life.in_progress import prepare_for_exit
 from trimaran_client.periodic.job import F, PeriodicJob, settings_of, start_job
 from trimaran_client.queues.consumer import Consumer
 from trimaran_client.threads.portal import Portal

@@ -18,10 +18,10 @@ from trimaran_client.blocking.adapters import Adapter, blocking
 from trimaran_client.blocking.blocks import EnteredBlock, GivingManager
 from trimaran_client.blocking.direct_locks import EnteredClaim
 from trimaran_client.blocking.sessions import BlockingMutex
-from trimaran_client.kinds import is_generator_function
+from trimaran_client.data.kinds import is_generator_function
+from trimaran_client.life.tasks import in_asyncio_task
 from trimaran_client.locks.lock import Lock, inner_lock
 from trimaran_client.locks.open_blocks import OpenBlock, OpenBlocks
-from trimaran_client.tasks import in_asyncio_task
 
 P = ParamSpec("P")
 T = TypeVar("T")

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from trimaran_client.auth import Auth
+from trimaran_client.admin.auth import Auth
+from trimaran_client.admin.cluster import Cluster
+from trimaran_client.admin.maintenance import Maintenance
+from trimaran_client.admin.snapshot import Snapshot
 from trimaran_client.blocking.adapters import Adapter, Forwarded, PullingAdapter, blocking, entering
-from trimaran_client.cluster import Cluster
-from trimaran_client.maintenance import Maintenance
-from trimaran_client.snapshot import Snapshot
 
 
 class BlockingCluster(Adapter[Cluster]):

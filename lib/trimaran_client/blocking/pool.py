@@ -15,10 +15,10 @@ from trimaran.api.errors import ApiError
 from trimaran.clock import monotonic
 from trimaran.disk.forks import release_in_children
 from trimaran.platforms import AF_UNIX
+from trimaran_client.process.system import SharedSocket
 from trimaran_client.remote.balancer import Balancer
 from trimaran_client.remote.channel import Channel, Metadata
 from trimaran_client.remote.thread_connection import ThreadConnection, raise_if_from_handler
-from trimaran_client.system import SharedSocket
 from trimaran_support.socket_paths import socket_address
 
 #: Further concurrent calls share the connection of the client's thread.

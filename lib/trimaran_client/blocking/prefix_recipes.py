@@ -9,7 +9,6 @@ from typing import Any
 
 import anyio
 
-from trimaran_client.backend import View
 from trimaran_client.blocking.adapters import (
     Adapter,
     ContextAdapter,
@@ -31,17 +30,18 @@ from trimaran_client.blocking.client import BlockingClient
 from trimaran_client.blocking.followers import FollowerAdapter, FollowerBinding, FollowerLoop, ValueAdapter
 from trimaran_client.blocking.waiting import call_in, may_be_lost
 from trimaran_client.blocking.watching import BlockingScan, BlockingWatch
+from trimaran_client.calls.backend import View
 from trimaran_client.client import Client
+from trimaran_client.data.kinds import check_blocking
+from trimaran_client.data.requests import KeyLike, Op
+from trimaran_client.data.values import Event, OpResult
 from trimaran_client.following.prefix_feed import PAGE_SIZE
-from trimaran_client.kinds import check_blocking
 from trimaran_client.locks.session import TTL_S
 from trimaran_client.recipes.cache import HISTORY, SIZE_BYTES_MAX, Cache, Peek, peek_unless_changing
 from trimaran_client.recipes.leasing_kv import LeasingClient, leasing
 from trimaran_client.recipes.mirror import TXN_OPS_MAX, Copy, CopyProgress, Mirror, copy
 from trimaran_client.recipes.naming import Endpoint, EndpointManager, EndpointWatch, Resolver, Update
-from trimaran_client.requests import KeyLike, Op
 from trimaran_client.threads.portal import Portal
-from trimaran_client.values import Event, OpResult
 
 # -- mirrors and copies
 

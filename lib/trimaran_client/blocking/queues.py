@@ -24,17 +24,17 @@ from trimaran_client.blocking.direct_locks import EnteredClaim
 from trimaran_client.blocking.handles import BlockingConsumer, drain_before_closing
 from trimaran_client.blocking.sessions import ClaimAdapter
 from trimaran_client.client import Client
-from trimaran_client.closing import lives_of
-from trimaran_client.django_connections import check_no_django_transaction
-from trimaran_client.durations import seconds
-from trimaran_client.in_progress import POLL_S, Doer
-from trimaran_client.kinds import check_blocking
+from trimaran_client.data.durations import seconds
+from trimaran_client.data.kinds import check_blocking
+from trimaran_client.data.requests import KeyLike, Op
+from trimaran_client.life.closing import lives_of
+from trimaran_client.life.in_progress import POLL_S, Doer
+from trimaran_client.process.django_connections import check_no_django_transaction
 from trimaran_client.queues.delivery import Delivery
 from trimaran_client.queues.job import Job
 from trimaran_client.queues.priority_queue import PriorityQueue
 from trimaran_client.queues.queue import Queue
 from trimaran_client.queues.work_queue import JOB_TTL_S, WorkQueue, enqueue_with, source_of, start_consumer
-from trimaran_client.requests import KeyLike, Op
 
 
 class BlockingQueue(Adapter[Queue]):

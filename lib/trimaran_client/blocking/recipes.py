@@ -21,14 +21,14 @@ from trimaran_client.blocking.callbacks import call_with
 from trimaran_client.blocking.client import BlockingClient
 from trimaran_client.blocking.sessions import BlockingSession
 from trimaran_client.blocking.waiting import call_in
-from trimaran_client.kinds import check_blocking
+from trimaran_client.data.kinds import check_blocking
+from trimaran_client.data.requests import KeyLike
 from trimaran_client.recipes.barrier import Barrier
 from trimaran_client.recipes.double_barrier import DoubleBarrier
 from trimaran_client.recipes.ordering import ordered
 from trimaran_client.recipes.snapshot import SavedSnapshot, SnapshotEncoder, SnapshotProgress, save_snapshot
 from trimaran_client.recipes.tracing import traced
 from trimaran_client.recipes.transactional import ATTEMPTS_MAX, Isolation, Transaction, stm
-from trimaran_client.requests import KeyLike
 
 if TYPE_CHECKING:
     from opentelemetry.trace import TracerProvider

@@ -19,8 +19,8 @@ from enum import Enum, auto
 from typing import Final, Self, TypeVar, cast
 
 from trimaran.api.errors import ApiError
-from trimaran_client.backend import Backend
-from trimaran_client.namespace import NamespaceBackend
+from trimaran_client.calls.backend import Backend
+from trimaran_client.keys.namespace import NamespaceBackend
 from trimaran_client.remote.backend import RemoteBackend
 
 T = TypeVar("T")

@@ -21,12 +21,12 @@ from trimaran_client.blocking.followers import FollowerBinding, ValueAdapter
 from trimaran_client.blocking.pulling import PullEvents
 from trimaran_client.blocking.waiting import call_in
 from trimaran_client.client import Client
-from trimaran_client.codec import Codec, codec_of, decoded
+from trimaran_client.codecs.codec import Codec, codec_of, decoded
+from trimaran_client.data.requests import KeyLike
+from trimaran_client.data.values import DeleteResult, PutResult
 from trimaran_client.following.live import Live
-from trimaran_client.requests import KeyLike
 from trimaran_client.threads.portal import Portal
 from trimaran_client.typed import CodecView, TypedEvent, TypedWatch
-from trimaran_client.values import DeleteResult, PutResult
 
 V = TypeVar("V")
 

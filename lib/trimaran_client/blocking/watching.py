@@ -17,12 +17,12 @@ from trimaran_client.blocking.adapters import (
     on_thread,
 )
 from trimaran_client.blocking.pulling import Pull, PullEvents, PullSeveral
-from trimaran_client.durations import seconds
-from trimaran_client.leasing import HeldLease
-from trimaran_client.scanning import Scan
+from trimaran_client.calls.scanning import Scan
+from trimaran_client.calls.watching import Batches, Watch
+from trimaran_client.data.durations import seconds
+from trimaran_client.data.values import Event, KeyValue, WatchBatch
+from trimaran_client.leases.leasing import HeldLease
 from trimaran_client.threads.portal import Portal
-from trimaran_client.values import Event, KeyValue, WatchBatch
-from trimaran_client.watching import Batches, Watch
 
 
 class BlockingScan(IteratorAdapter[KeyValue], Adapter[Scan]):

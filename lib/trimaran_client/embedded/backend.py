@@ -15,8 +15,9 @@ from typing import Any, Final, TypeVar
 from trimaran.api.call import Method
 from trimaran.api.errors import ApiError
 from trimaran.runtime.interface import Node
-from trimaran_client.backend import LEASE_KEEP_ALIVE, Backend, CallOptions, Stage
-from trimaran_client.closing import Lives
+from trimaran_client.calls.backend import LEASE_KEEP_ALIVE, Backend, CallOptions, Stage
+from trimaran_client.data.requests import WatchFrom
+from trimaran_client.data.values import LeaseGrant
 from trimaran_client.embedded.calls import EmbeddedCalls
 from trimaran_client.embedded.deadlines import bounded
 from trimaran_client.embedded.encoding import NodeBackend, check_endpoint
@@ -25,9 +26,8 @@ from trimaran_client.embedded.responses import EmbeddedResponses
 from trimaran_client.embedded.task_calls import NO_METADATA, LocalStreamCall
 from trimaran_client.embedded.tracing import followed
 from trimaran_client.embedded.watch import EmbeddedWatch, open_watch
-from trimaran_client.renewals import RenewedLease
-from trimaran_client.requests import WatchFrom
-from trimaran_client.values import LeaseGrant
+from trimaran_client.leases.renewals import RenewedLease
+from trimaran_client.life.closing import Lives
 
 T = TypeVar("T")
 
@@ -36,7 +36,7 @@ _LEADER_METADATA: Final[Mapping[str, str]] = MappingProxyType({"hasleader": "tru
 
 
 class EmbeddedBackend(NodeBackend):
-    """The backend for a node in this process; trimaran_client.backend.Backend describes the methods.
+    """The backend for a node in this process; trimaran_client.calls.backend.Backend describes the methods.
 
     A call that is cancelled before it starts has no effect; later, a write continues and may take effect.
     Reads do not wait; every 64th read lets other tasks run.

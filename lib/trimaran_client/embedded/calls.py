@@ -15,10 +15,10 @@ import trio
 from trimaran.api import errors
 from trimaran.api.call import Method
 from trimaran.api.errors import ApiError, DeadlineExceeded
-from trimaran_client.closing import Lives
 from trimaran_client.embedded.task_calls import NO_METADATA, LocalCall, LocalUnaryCall
-from trimaran_client.renewals import Renewals
-from trimaran_client.system import SYSTEM
+from trimaran_client.leases.renewals import Renewals
+from trimaran_client.life.closing import Lives
+from trimaran_client.process.system import SYSTEM
 
 if TYPE_CHECKING:
     from trimaran.runtime.interface import Node

@@ -1,4 +1,4 @@
-"""Ends the requests to an embedded node at their deadline (../timeouts.py), for `using(CallOptions(timeout_s=...))`.
+"""Ends the requests to an embedded node at their deadline (../life/timeouts.py), for `using(CallOptions(timeout_s=...))`.
 
 Only single calls have the timeout. Watches, response streams and kept-alive leases have none, and neither do the calls
 that their backend makes for them. A call that times out is cancelled; a write may still take effect.
@@ -12,17 +12,17 @@ from typing import TypeVar
 import anyio
 
 from trimaran.api import errors
-from trimaran_client.backend import Backend, CallOptions, View
-from trimaran_client.detached import DETACHMENT
+from trimaran_client.calls.backend import Backend, CallOptions, View
+from trimaran_client.data.requests import Op
+from trimaran_client.data.values import KeyValue, OpResult
 from trimaran_client.embedded.calls import EmbeddedCalls
-from trimaran_client.expiring_rpc import (
+from trimaran_client.keys.expiring_rpc import (
     ExpiringPut,
     ExpiringResult,
     put_expiring,
 )
-from trimaran_client.requests import Op
-from trimaran_client.timeouts import limit_s
-from trimaran_client.values import KeyValue, OpResult
+from trimaran_client.life.detached import DETACHMENT
+from trimaran_client.life.timeouts import limit_s
 
 T = TypeVar("T")
 

@@ -8,11 +8,11 @@ from __future__ import annotations
 from collections.abc import Coroutine
 from typing import Any
 
-from trimaran_client import wire
-from trimaran_client.backend import Backend
-from trimaran_client.expiring_rpc import ExpiringPut, ExpiringResult, send_expiring
-from trimaran_client.requests import Op, Put
-from trimaran_client.values import KeyValue, OpResult
+from trimaran_client.calls.backend import Backend
+from trimaran_client.data import wire
+from trimaran_client.data.requests import Op, Put
+from trimaran_client.data.values import KeyValue, OpResult
+from trimaran_client.keys.expiring_rpc import ExpiringPut, ExpiringResult, send_expiring
 
 
 class NodeBackend(Backend):

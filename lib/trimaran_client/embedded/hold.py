@@ -1,4 +1,4 @@
-"""Carries a client's renewals (../renewals.py) to the node in its own process, each over a stream of its own."""
+"""Carries a client's renewals (../leases/renewals.py) to the node in its own process, each over a stream of its own."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ import trio
 from trimaran.api import messages as pb
 from trimaran.api.call import StreamHandler
 from trimaran.api.errors import ApiError
-from trimaran_client.backend import LEASE_KEEP_ALIVE
+from trimaran_client.calls.backend import LEASE_KEEP_ALIVE
 from trimaran_client.embedded.calls import EmbeddedCalls
 from trimaran_client.embedded.task_calls import NO_METADATA, LocalStreamCall
-from trimaran_client.renewals import Renewal, Renewals
-from trimaran_client.tasks import Tasks
+from trimaran_client.leases.renewals import Renewal, Renewals
+from trimaran_client.life.tasks import Tasks
 
 _REVOKE = "/etcdserverpb.Lease/LeaseRevoke"
 #: The delay before a failed renewal is sent again.

@@ -14,17 +14,17 @@ from typing import Any, TypeVar
 
 from trimaran.api import messages as pb
 from trimaran.api.call import Method
-from trimaran_client import wire
-from trimaran_client.backend import LEASE_KEEP_ALIVE, Backend, CallOptions
-from trimaran_client.closed import ClientClosed
-from trimaran_client.closing import Lives
+from trimaran_client.calls.backend import LEASE_KEEP_ALIVE, Backend, CallOptions
+from trimaran_client.data import wire
+from trimaran_client.data.values import KeyValue
 from trimaran_client.embedded.backend import EmbeddedBackend
 from trimaran_client.embedded.calls import EmbeddedCalls
 from trimaran_client.embedded.encoding import NodeBackend
 from trimaran_client.embedded.task_calls import LocalUnaryCall
+from trimaran_client.life.closed import ClientClosed
+from trimaran_client.life.closing import Lives
 from trimaran_client.threads.mailbox import Mailbox
 from trimaran_client.threads.portal import Portal
-from trimaran_client.values import KeyValue
 
 T = TypeVar("T")
 

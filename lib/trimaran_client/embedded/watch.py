@@ -8,11 +8,11 @@ import trio
 
 from trimaran.api import messages as pb
 from trimaran.api.call import StreamHandler
-from trimaran_client import wire
+from trimaran_client.data import wire
+from trimaran_client.data.requests import WatchFrom
+from trimaran_client.data.values import WatchBatch
 from trimaran_client.embedded.calls import EmbeddedCalls
 from trimaran_client.embedded.task_calls import LocalStreamCall
-from trimaran_client.requests import WatchFrom
-from trimaran_client.values import WatchBatch
 
 _WATCH = "/etcdserverpb.Watch/Watch"
 

@@ -9,10 +9,10 @@ from typing import Generic, Self, TypeVar
 
 from trimaran.api.errors import ApiError
 from trimaran_client.following.prefix_feed import TooLarge
-from trimaran_client.lifetime import Lifetime
-from trimaran_client.log_relay import LOG
-from trimaran_client.notifier import Notifier
-from trimaran_client.tasks import Tasks
+from trimaran_client.life.lifetime import Lifetime
+from trimaran_client.life.notifier import Notifier
+from trimaran_client.life.tasks import Tasks
+from trimaran_client.process.log_relay import LOG
 
 T = TypeVar("T")
 

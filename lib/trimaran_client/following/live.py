@@ -5,14 +5,14 @@ from __future__ import annotations
 from typing import TypeVar
 
 from trimaran_client.base_client import BaseClient
-from trimaran_client.codec import Codec, decoded
+from trimaran_client.calls.watching import outlasting
+from trimaran_client.codecs.codec import Codec, decoded
+from trimaran_client.data.named import Named
+from trimaran_client.data.requests import Get, fresh
+from trimaran_client.data.values import EventKind, KeyValue, StoreReplaced, WatchCompacted
 from trimaran_client.following.follower import ValueFollower
 from trimaran_client.locks.waiting import read_again
-from trimaran_client.log_relay import LOG
-from trimaran_client.named import Named
-from trimaran_client.requests import Get, fresh
-from trimaran_client.values import EventKind, KeyValue, StoreReplaced, WatchCompacted
-from trimaran_client.watching import outlasting
+from trimaran_client.process.log_relay import LOG
 
 V = TypeVar("V")
 

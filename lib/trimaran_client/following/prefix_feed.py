@@ -14,12 +14,12 @@ from dataclasses import dataclass
 import anyio
 
 from trimaran.api.errors import ApiError, Compacted, FutureRev, StatusCode
-from trimaran_client.backend import Backend
 from trimaran_client.base_client import BaseClient
-from trimaran_client.outage import is_outage, retry_during_outage
-from trimaran_client.requests import KeyLike, encode_key
-from trimaran_client.values import Event, KeyValue
-from trimaran_client.watching import Watch, outlasting
+from trimaran_client.calls.backend import Backend
+from trimaran_client.calls.outage import is_outage, retry_during_outage
+from trimaran_client.calls.watching import Watch, outlasting
+from trimaran_client.data.requests import KeyLike, encode_key
+from trimaran_client.data.values import Event, KeyValue
 
 PAGE_SIZE = 1_000
 

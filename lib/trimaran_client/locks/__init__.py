@@ -34,15 +34,15 @@ below.
    block to the client's thread, and waits. An async program begins at `Lock.__aenter__` instead.
 2. Get a lease. `LockBlock._acquire` (`lock.py`) calls `ClaimBlock.open_session` (`block.py`). If a lock that was
    just released has left its lease for reuse, a *spare lease*, `ClaimBlock.borrow_lease` takes it. Otherwise
-   `HeldLease._obtain` (`trimaran_client/leasing.py`) asks the server for a new one.
+   `HeldLease._obtain` (`trimaran_client/leases/leasing.py`) asks the server for a new one.
 3. Queue. `InnerMutex.acquire` (`mutex.py`) calls `create` (`claim_request.py`) with the transaction from
    `ClaimRequest.transaction`, which creates the claim's key and reads the oldest key. If they are the same,
    `ClaimRequest.apply` marks the claim as held.
 4. Wait. Otherwise `until_first` (`waiting.py`) finds the key just before its own, and `until_deleted` watches that one
    key, so a release wakes only one waiter. When no older key is left, `InnerClaim.wait_turn` (`inner_claim.py`) confirms that its
    own key still exists, and marks the claim as held. The body of the `with` statement now runs.
-5. Renew. From step 2 on, `Renewals._run` (`trimaran_client/renewals.py`) renews the lease after each third of its TTL.
-   `Expiry` (`trimaran_client/lease_expiry.py`) tracks until when the holder may rely on the lease, counted from when
+5. Renew. From step 2 on, `Renewals._run` (`trimaran_client/leases/renewals.py`) renews the lease after each third of its TTL.
+   `Expiry` (`trimaran_client/leases/lease_expiry.py`) tracks until when the holder may rely on the lease, counted from when
    the last acknowledged renewal was sent.
 6. Release. `OpenBlocks.pop` (`open_blocks.py`) finds the block that belongs to this `with` statement, and
    `LockBlock.__aexit__` (`lock.py`) ends it. `InnerClaim.leave` (`inner_claim.py`) deletes the key, even if the body has raised
@@ -64,7 +64,7 @@ takes over if the claim must wait, fails, or lasts longer than 10 ms.
 - If the request that creates the key gets no response: `_send` (`claim_request.py`) repeats it. If acquiring fails,
   `LockBlock._acquire` (`lock.py`) revokes the lease, so a late request cannot leave a key. For a session that stays
   open, `Leftovers._keep_clear` (`leftovers.py`) deletes such a key instead.
-- If no renewal succeeds within the TTL, or the lease is revoked: `Renewals._run` (`trimaran_client/renewals.py`) finds
+- If no renewal succeeds within the TTL, or the lease is revoked: `Renewals._run` (`trimaran_client/leases/renewals.py`) finds
   that the time has passed, or `Renewals.acknowledge` that the lease is gone. `InnerSession._notice` (`inner_session.py`) then
   marks the session and all its claims as lost.
 - If someone deletes the holder's key, or the store is restored: `InnerClaim._watch` (`inner_claim.py`) watches the claim's own
@@ -73,7 +73,7 @@ takes over if the claim must wait, fails, or lasts longer than 10 ms.
 - If the lock is lost inside `with lock.cancel_on_loss():`: `Loss.report` (`loss.py`) cancels the block, and
   `Loss.cancelling` raises the error. Under asyncio, `cancellable_once` (`cancelling.py`) delivers the cancellation.
 - If the block ends, and the program has never noticed the loss: `InnerClaim.end_block` (`inner_claim.py`) raises it.
-- If the client closes while the block runs: `Holders.drain` (`trimaran_client/holders.py`) waits for it, and then
+- If the client closes while the block runs: `Holders.drain` (`trimaran_client/life/holders.py`) waits for it, and then
   leaves the lock to expire.
 - If a write must succeed only while the lock is held: `InnerClaim.held` (`inner_claim.py`) is the comparison for its transaction.
 - If Ctrl-C interrupts the thread: `EnteredBlock.abandon` (`trimaran_client/blocking/blocks.py`) has the client's thread

@@ -16,9 +16,9 @@ from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
 from typing import Generic, TypeVar
 
-from trimaran_client import lease_expiry
-from trimaran_client.backend import Backend
-from trimaran_client.closing import Life, life_of
+from trimaran_client.calls.backend import Backend
+from trimaran_client.leases import lease_expiry
+from trimaran_client.life.closing import Life, life_of
 from trimaran_client.locks.claim_request import NO_ATTEMPT
 from trimaran_client.locks.inner_session import InnerSession
 from trimaran_client.locks.session import SessionClient, inner_session

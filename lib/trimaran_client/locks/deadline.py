@@ -1,7 +1,7 @@
 """Implements the `timeout_s` of a recipe that waits for other clients, and words its TimeoutError.
 
 The timeout limits only the waiting, so the first attempt is always made, and 0 means "try once". The call's requests, including
-its clean-up, have a deadline that is a grace period later (../timeouts.py). For example, `lock("a", timeout_s=5)` stops waiting
+its clean-up, have a deadline that is a grace period later (../life/timeouts.py). For example, `lock("a", timeout_s=5)` stops waiting
 after 5 s, and then still has time to delete its key, and to read the holder's label for the message.
 """
 
@@ -14,12 +14,12 @@ from math import inf
 import anyio
 
 from trimaran.api.errors import ApiError
-from trimaran_client.backend import Backend
 from trimaran_client.base_client import BaseClient
-from trimaran_client.outage import is_outage
-from trimaran_client.requests import Get, prefix_bounds
-from trimaran_client.timeouts import GRACE_S, WAIT_DEADLINE_S_MIN, CallTimeout, WaitOver, deadline, left_s
-from trimaran_client.values import KeyValue
+from trimaran_client.calls.backend import Backend
+from trimaran_client.calls.outage import is_outage
+from trimaran_client.data.requests import Get, prefix_bounds
+from trimaran_client.data.values import KeyValue
+from trimaran_client.life.timeouts import GRACE_S, WAIT_DEADLINE_S_MIN, CallTimeout, WaitOver, deadline, left_s
 
 
 def first_of(prefix: bytes) -> Get:

@@ -20,22 +20,22 @@ from math import inf
 import anyio
 
 from trimaran.api.errors import ApiError
-from trimaran_client import lease_expiry
-from trimaran_client.backend import Backend
-from trimaran_client.closed import ClientClosed
-from trimaran_client.detached import clean_up
-from trimaran_client.holders import Outlasted
-from trimaran_client.leasing import LeaseLost, is_own
-from trimaran_client.lifetime import NotOpen
+from trimaran_client.calls.backend import Backend
+from trimaran_client.data.requests import Compare, Delete, Get, Key, Op, SortBy, Txn
+from trimaran_client.data.values import KeyValue, TxnResult
+from trimaran_client.leases import lease_expiry
+from trimaran_client.leases.leasing import LeaseLost, is_own
+from trimaran_client.life.closed import ClientClosed
+from trimaran_client.life.detached import clean_up
+from trimaran_client.life.holders import Outlasted
+from trimaran_client.life.lifetime import NotOpen
 from trimaran_client.locks.inner_session import RESTART_HINT, InnerSession
 from trimaran_client.locks.loss import Loss
 from trimaran_client.locks.spare_leases import UNWATCHED_S
 from trimaran_client.locks.states import LEAVING, State, moved
 from trimaran_client.locks.waiting import read_again, until_deleted, until_first
-from trimaran_client.log_relay import LOG
-from trimaran_client.requests import Compare, Delete, Get, Key, Op, SortBy, Txn
-from trimaran_client.system import SYSTEM
-from trimaran_client.values import KeyValue, TxnResult
+from trimaran_client.process.log_relay import LOG
+from trimaran_client.process.system import SYSTEM
 
 
 class InnerClaim:
@@ -299,7 +299,7 @@ class InnerClaim:
         self.warn_if_lost(error)
         await self.leave(error=error)
 
-    # -- while its client closes (../holders.py), and afterwards
+    # -- while its client closes (../life/holders.py), and afterwards
 
     async def release_for_closer(self) -> None:
         self._loss.was_seen = True  # its holder has closed the client, and so expects that

@@ -1,6 +1,6 @@
 """A session keeps a lease alive during a block, and tells the locks and leaderships on that lease when it is lost.
 
-For example, a program holds two locks in one session, and is then cut off for longer than the TTL. leasing.py reports that
+For example, a program holds two locks in one session, and is then cut off for longer than the TTL. ../leases/leasing.py reports that
 the lease has run out, and this module marks both claims (inner_claim.py) as lost, which cancels their `cancel_on_loss` blocks.
 
 It owns the tasks that watch the lease and the claims' keys, which end with the block. leftovers.py deletes the keys that no
@@ -24,16 +24,16 @@ import anyio
 
 from trimaran.api.errors import ApiError, LeaseNotFound
 from trimaran_client.base_client import BaseClient
-from trimaran_client.closing import Life, life_of
-from trimaran_client.holders import Holders, Holding
-from trimaran_client.leasing import HeldLease, LeaseLost
-from trimaran_client.lifetime import Lifetime
+from trimaran_client.calls.outage import RETRY_S, retry_during_outage
+from trimaran_client.leases.leasing import HeldLease, LeaseLost
+from trimaran_client.life.closing import Life, life_of
+from trimaran_client.life.holders import Holders, Holding
+from trimaran_client.life.lifetime import Lifetime
+from trimaran_client.life.tasks import Tasks
+from trimaran_client.life.timeouts import shared_deadline
 from trimaran_client.locks.leftovers import Leftovers
 from trimaran_client.locks.loss import Loss
 from trimaran_client.locks.spare_leases import ReusableLease
-from trimaran_client.outage import RETRY_S, retry_during_outage
-from trimaran_client.tasks import Tasks
-from trimaran_client.timeouts import shared_deadline
 
 #: Left out of a claim's error, because its session may not be the program's.
 RESTART_HINT = ". It stays lost: call session.restart() to start over"

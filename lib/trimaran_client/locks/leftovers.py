@@ -19,12 +19,12 @@ import anyio.lowlevel
 
 from trimaran.api.errors import ApiError, Stopped
 from trimaran_client.base_client import BaseClient
+from trimaran_client.calls.outage import is_inconclusive, retry_during_outage, until_known
+from trimaran_client.data.requests import Delete, Get, Key, fresh
+from trimaran_client.life.notifier import Notifier
+from trimaran_client.life.tasks import Starter
 from trimaran_client.locks.waiting import read_again, until_put
-from trimaran_client.log_relay import LOG
-from trimaran_client.notifier import Notifier
-from trimaran_client.outage import is_inconclusive, retry_during_outage, until_known
-from trimaran_client.requests import Delete, Get, Key, fresh
-from trimaran_client.tasks import Starter
+from trimaran_client.process.log_relay import LOG
 
 T = TypeVar("T")
 

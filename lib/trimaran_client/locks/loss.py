@@ -18,9 +18,9 @@ import anyio
 import anyio.lowlevel
 
 from trimaran.api.errors import ApiError
+from trimaran_client.life.notifier import Notifier
+from trimaran_client.life.tasks import in_asyncio_task
 from trimaran_client.locks.cancelling import cancellable_once
-from trimaran_client.notifier import Notifier
-from trimaran_client.tasks import in_asyncio_task
 
 
 class Loss:

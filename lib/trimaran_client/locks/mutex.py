@@ -19,10 +19,12 @@ from math import inf
 from types import TracebackType
 
 from trimaran.api.errors import ApiError
-from trimaran_client.detached import undo_if_missed
-from trimaran_client.durations import seconds
-from trimaran_client.kinds import check_async
-from trimaran_client.lifetime import NotOpen
+from trimaran_client.data.durations import seconds
+from trimaran_client.data.kinds import check_async
+from trimaran_client.data.named import Named
+from trimaran_client.data.requests import KeyLike, encode_key
+from trimaran_client.life.detached import undo_if_missed
+from trimaran_client.life.lifetime import NotOpen
 from trimaran_client.locks.claim import Holder
 from trimaran_client.locks.claim_request import Attempt, ClaimRequest, create, enter
 from trimaran_client.locks.deadline import waiting_for
@@ -30,9 +32,7 @@ from trimaran_client.locks.inner_claim import InnerClaim
 from trimaran_client.locks.inner_session import InnerSession
 from trimaran_client.locks.session import BaseSession, inner_session
 from trimaran_client.locks.states import State
-from trimaran_client.named import Named
-from trimaran_client.requests import KeyLike, encode_key
-from trimaran_client.system import SYSTEM
+from trimaran_client.process.system import SYSTEM
 
 
 class LockLost(ApiError):

@@ -23,7 +23,7 @@ from traceback import walk_stack
 from types import FrameType
 from typing import Any, Final, Generic, TypeVar
 
-from trimaran_client.forking import Process
+from trimaran_client.process.forking import Process
 
 B = TypeVar("B")
 

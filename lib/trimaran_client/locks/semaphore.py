@@ -14,9 +14,14 @@ from datetime import timedelta
 from functools import partial
 from types import TracebackType
 
-from trimaran_client.backend import Backend
-from trimaran_client.durations import seconds
-from trimaran_client.lifetime import Lifetime
+from trimaran_client.calls.backend import Backend
+from trimaran_client.calls.watching import outlasting
+from trimaran_client.data.durations import seconds
+from trimaran_client.data.named import Named
+from trimaran_client.data.requests import Get, KeyLike, encode_key, prefix_bounds
+from trimaran_client.data.values import RangePage, WatchCompacted
+from trimaran_client.life.lifetime import Lifetime
+from trimaran_client.life.timeouts import WaitOver, shared_deadline
 from trimaran_client.locks.claim import Claim
 from trimaran_client.locks.claim_request import enter_unique
 from trimaran_client.locks.deadline import responding_within, wait_end, waiting_until
@@ -24,11 +29,6 @@ from trimaran_client.locks.inner_claim import InnerClaim
 from trimaran_client.locks.mutex import LockLost
 from trimaran_client.locks.session import BaseSession, inner_session
 from trimaran_client.locks.waiting import read_again, warn_of_ordinary_key
-from trimaran_client.named import Named
-from trimaran_client.requests import Get, KeyLike, encode_key, prefix_bounds
-from trimaran_client.timeouts import WaitOver, shared_deadline
-from trimaran_client.values import RangePage, WatchCompacted
-from trimaran_client.watching import outlasting
 
 
 class Permit(Named):

@@ -11,9 +11,9 @@ from typing import Self
 import anyio
 
 from trimaran_client.base_client import BaseClient
-from trimaran_client.kinds import check_async
+from trimaran_client.data.kinds import check_async
+from trimaran_client.data.named import Named, shown_name
 from trimaran_client.locks.inner_session import InnerSession
-from trimaran_client.named import Named, shown_name
 
 #: etcd's default for a session.
 TTL_S = 60

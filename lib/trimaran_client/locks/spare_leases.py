@@ -21,14 +21,14 @@ from typing import Final, cast
 import anyio
 
 from trimaran.api.errors import ApiError
-from trimaran_client import lease_expiry
-from trimaran_client.backend import CALL_METADATA, Backend
-from trimaran_client.closing import Life, life_of
-from trimaran_client.leasing import HeldLease
-from trimaran_client.log_relay import LOG
-from trimaran_client.namespace import NamespaceBackend
-from trimaran_client.tasks import Stage, Tasks, spawn
-from trimaran_client.timeouts import GRACE_S
+from trimaran_client.calls.backend import CALL_METADATA, Backend
+from trimaran_client.keys.namespace import NamespaceBackend
+from trimaran_client.leases import lease_expiry
+from trimaran_client.leases.leasing import HeldLease
+from trimaran_client.life.closing import Life, life_of
+from trimaran_client.life.tasks import Stage, Tasks, spawn
+from trimaran_client.life.timeouts import GRACE_S
+from trimaran_client.process.log_relay import LOG
 
 #: A lease retires after this share of its TTL, or after REUSE_S_MAX.
 REUSE_SHARE: Final = 0.1

@@ -18,12 +18,12 @@ from math import inf
 import anyio
 
 from trimaran_client.base_client import BaseClient
+from trimaran_client.calls.outage import retry_during_outage
+from trimaran_client.calls.watching import outlasting
+from trimaran_client.data.requests import Get, SortBy, fresh, prefix_bounds
+from trimaran_client.data.values import KeyValue, RangePage, StoreReplaced, WatchCompacted
 from trimaran_client.locks.deadline import is_claim, waiting_until
-from trimaran_client.log_relay import LOG
-from trimaran_client.outage import retry_during_outage
-from trimaran_client.requests import Get, SortBy, fresh, prefix_bounds
-from trimaran_client.values import KeyValue, RangePage, StoreReplaced, WatchCompacted
-from trimaran_client.watching import outlasting
+from trimaran_client.process.log_relay import LOG
 
 
 async def read_again(client: BaseClient, request: Get) -> RangePage:

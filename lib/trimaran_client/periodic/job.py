@@ -8,18 +8,18 @@ from typing import TypeVar
 
 from trimaran_client.background.calling import JobFunction
 from trimaran_client.background.handle import Handle, workers_of
-from trimaran_client.closing import checked_stop_timeout
-from trimaran_client.durations import whole_seconds
-from trimaran_client.forking import Process
-from trimaran_client.kinds import check_async
+from trimaran_client.data.durations import whole_seconds
+from trimaran_client.data.kinds import check_async
+from trimaran_client.data.named import Named
+from trimaran_client.data.requests import KeyLike, encode_key
+from trimaran_client.life.closing import checked_stop_timeout
 from trimaran_client.locks.mutex import encode_label
 from trimaran_client.locks.session import TTL_S, SessionClient
-from trimaran_client.named import Named
 from trimaran_client.periodic.record import LastRun, Record
 from trimaran_client.periodic.schedule import NextTime, Schedule
 from trimaran_client.periodic.worker import JobSettings, Worker
-from trimaran_client.requests import KeyLike, encode_key
-from trimaran_client.system import SYSTEM
+from trimaran_client.process.forking import Process
+from trimaran_client.process.system import SYSTEM
 
 F = TypeVar("F", bound=Callable[..., object])
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from datetime import datetime
 
+from trimaran_client.data.requests import Compare
 from trimaran_client.locks.inner_claim import InnerClaim
-from trimaran_client.requests import Compare
 
 
 class Run:

@@ -12,9 +12,9 @@ from datetime import datetime, timedelta
 from functools import lru_cache
 from typing import Final
 
-from trimaran_client.durations import seconds
+from trimaran_client.data.durations import seconds
+from trimaran_client.data.wall_clock import CLOCK_SKEW_S, DELAY_S_MAX
 from trimaran_client.periodic.record import NEVER, Record, StoredRun, utc
-from trimaran_client.wall_clock import CLOCK_SKEW_S, DELAY_S_MAX
 
 #: Takes a time in UTC, and returns the first scheduled time after it, with a time zone or as a Unix time; or None.
 NextTime = Callable[[datetime], datetime | float | None]

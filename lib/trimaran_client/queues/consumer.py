@@ -14,19 +14,19 @@ import anyio.from_thread
 import anyio.lowlevel
 
 from trimaran.api.errors import ApiError
-from trimaran_client.backend import Backend
 from trimaran_client.background.calling import JobFunction
 from trimaran_client.background.handle import Handle
 from trimaran_client.background.worker import BaseWorker
-from trimaran_client.detached import Missed
-from trimaran_client.forking import Process
-from trimaran_client.in_progress import Doer
-from trimaran_client.log_relay import LOG
-from trimaran_client.named import Named
+from trimaran_client.calls.backend import Backend
+from trimaran_client.data.named import Named
+from trimaran_client.life.detached import Missed
+from trimaran_client.life.in_progress import Doer
+from trimaran_client.life.tasks import Tasks
+from trimaran_client.process.forking import Process
+from trimaran_client.process.log_relay import LOG
 from trimaran_client.queues.delivery import Delivery
 from trimaran_client.queues.inner_job import JobLost
 from trimaran_client.queues.job import Job, inner_job
-from trimaran_client.tasks import Tasks
 
 #: A job that takes longer is logged.
 _SLOW_S: Final = 600

@@ -21,31 +21,31 @@ import anyio
 import anyio.lowlevel
 
 from trimaran.api.errors import ApiError, LeaseNotFound
-from trimaran_client.backend import Backend
-from trimaran_client.closed import running_loop
-from trimaran_client.closing import Life, drain_limit_s, lives_of
-from trimaran_client.detached import Missed, clean_up, delaying_close, start_clean_up, try_in_place
-from trimaran_client.in_progress import Doer, Work, in_progress
-from trimaran_client.lifetime import Lifetime
+from trimaran_client.calls.backend import Backend
+from trimaran_client.calls.outage import is_outage, retry_during_outage, until_known
+from trimaran_client.calls.watching import outlasting
+from trimaran_client.data.requests import Get, Txn, prefix_bounds
+from trimaran_client.data.values import EventKind, RangePage, WatchCompacted
+from trimaran_client.data.wall_clock import CLOCK_POLL_S, CLOCK_SKEW_S
+from trimaran_client.life.closed import running_loop
+from trimaran_client.life.closing import Life, drain_limit_s, lives_of
+from trimaran_client.life.detached import Missed, clean_up, delaying_close, start_clean_up, try_in_place
+from trimaran_client.life.in_progress import Doer, Work, in_progress
+from trimaran_client.life.lifetime import Lifetime
+from trimaran_client.life.tasks import task_identity
+from trimaran_client.life.timeouts import CLEAN_UP_S, GRACE_S, left_s, shared_deadline
 from trimaran_client.locks.block import ClaimBlock
 from trimaran_client.locks.claim_request import NO_ATTEMPT
 from trimaran_client.locks.deadline import responding_within
 from trimaran_client.locks.inner_session import InnerSession
 from trimaran_client.locks.session import SessionClient
 from trimaran_client.locks.states import State
-from trimaran_client.outage import is_outage, retry_during_outage, until_known
+from trimaran_client.process.system import SYSTEM
 from trimaran_client.queues.idle_line import IdleLine, IdlePlace
 from trimaran_client.queues.inner_job import InnerJob, JobPlace
 from trimaran_client.queues.job import Job
 from trimaran_client.queues.job_keys import QueueKeys, RetryPolicy, Waiting
 from trimaran_client.queues.queue import QueueEmpty
-from trimaran_client.requests import Get, Txn, prefix_bounds
-from trimaran_client.system import SYSTEM
-from trimaran_client.tasks import task_identity
-from trimaran_client.timeouts import CLEAN_UP_S, GRACE_S, left_s, shared_deadline
-from trimaran_client.values import EventKind, RangePage, WatchCompacted
-from trimaran_client.wall_clock import CLOCK_POLL_S, CLOCK_SKEW_S
-from trimaran_client.watching import outlasting
 
 #: A consumer that has lost the race for the oldest job chooses among this many, so that the losers rarely collide again.
 _CANDIDATES: Final = 32

@@ -19,13 +19,13 @@ import anyio
 
 from trimaran.api.errors import ApiError
 from trimaran_client.base_client import BaseClient
-from trimaran_client.detached import start_clean_up
-from trimaran_client.leasing import HeldLease
+from trimaran_client.calls.outage import is_closed, is_outage
+from trimaran_client.data.requests import Get
+from trimaran_client.leases.leasing import HeldLease
+from trimaran_client.life.detached import start_clean_up
 from trimaran_client.locks.waiting import until_deleted
-from trimaran_client.log_relay import LOG
-from trimaran_client.outage import is_closed, is_outage
-from trimaran_client.requests import Get
-from trimaran_client.system import SYSTEM
+from trimaran_client.process.log_relay import LOG
+from trimaran_client.process.system import SYSTEM
 
 #: A take joins the line after it has woken this often. A lone consumer never does.
 WAKE_UPS_MAX = 3

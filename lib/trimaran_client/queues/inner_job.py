@@ -10,19 +10,19 @@ from functools import partial
 from typing import Final, NamedTuple, cast
 
 from trimaran.api.errors import ApiError
-from trimaran_client.backend import Backend
 from trimaran_client.background.worker import described
-from trimaran_client.lifetime import NotOpen
+from trimaran_client.calls.backend import Backend
+from trimaran_client.calls.outage import is_outage, retry_during_outage
+from trimaran_client.data.requests import Compare, Delete, Get, Key, Op, Put, Txn
+from trimaran_client.data.values import KeyValue, RangePage, TxnResult
+from trimaran_client.life.lifetime import NotOpen
+from trimaran_client.life.timeouts import one_call
 from trimaran_client.locks.inner_claim import InnerClaim
 from trimaran_client.locks.inner_session import InnerSession
 from trimaran_client.locks.states import State
-from trimaran_client.log_relay import LOG
-from trimaran_client.outage import is_outage, retry_during_outage
+from trimaran_client.process.log_relay import LOG
+from trimaran_client.process.system import SYSTEM
 from trimaran_client.queues.job_keys import Failure, QueueKeys, RetryPolicy
-from trimaran_client.requests import Compare, Delete, Get, Key, Op, Put, Txn
-from trimaran_client.system import SYSTEM
-from trimaran_client.timeouts import one_call
-from trimaran_client.values import KeyValue, RangePage, TxnResult
 
 #: The value of a claim after the acknowledgement. A consumer that has missed the response finds out from this.
 _DONE: Final = b"done"

@@ -21,8 +21,8 @@ import math
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
-from trimaran_client.values import KeyValue
-from trimaran_client.wall_clock import CLOCK_SKEW_S, DELAY_S_MAX
+from trimaran_client.data.values import KeyValue
+from trimaran_client.data.wall_clock import CLOCK_SKEW_S, DELAY_S_MAX
 
 _FIRST_DELAY_S: Final = 1.0
 #: A first delay that the program has chosen grows to this multiple, unless it also sets a limit.

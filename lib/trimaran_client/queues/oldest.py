@@ -13,9 +13,9 @@ from typing import Final
 from weakref import WeakKeyDictionary
 
 from trimaran_client.base_client import BaseClient
-from trimaran_client.namespace import unwrapped
-from trimaran_client.requests import Get, prefix_bounds
-from trimaran_client.values import RangePage
+from trimaran_client.data.requests import Get, prefix_bounds
+from trimaran_client.data.values import RangePage
+from trimaran_client.keys.namespace import unwrapped
 
 Read = Callable[[Get], Awaitable[RangePage]]
 

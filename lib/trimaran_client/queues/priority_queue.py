@@ -16,13 +16,13 @@ import anyio
 
 from trimaran.backoff import Backoff
 from trimaran_client.base_client import BaseClient
-from trimaran_client.durations import seconds
-from trimaran_client.kinds import check_async
-from trimaran_client.named import Named
+from trimaran_client.data.durations import seconds
+from trimaran_client.data.kinds import check_async
+from trimaran_client.data.named import Named
+from trimaran_client.data.requests import Get, Key, KeyLike, Put, encode_key, prefix_bounds
+from trimaran_client.life.timeouts import one_call
+from trimaran_client.process.system import SYSTEM
 from trimaran_client.queues.queued_values import QueuedValues
-from trimaran_client.requests import Get, Key, KeyLike, Put, encode_key, prefix_bounds
-from trimaran_client.system import SYSTEM
-from trimaran_client.timeouts import one_call
 
 #: Go's priorities are uint16, and their keys have five digits.
 PRIORITY_MAX = 2**16 - 1

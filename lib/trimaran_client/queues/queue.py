@@ -12,15 +12,15 @@ from datetime import timedelta
 from typing import Final
 
 from trimaran_client.base_client import BaseClient
-from trimaran_client.durations import seconds
-from trimaran_client.kinds import check_async
-from trimaran_client.named import Named
+from trimaran_client.data.durations import seconds
+from trimaran_client.data.kinds import check_async
+from trimaran_client.data.named import Named
+from trimaran_client.data.requests import Key, KeyLike, Put, encode_key
+from trimaran_client.life.timeouts import one_call
+from trimaran_client.process.system import SYSTEM
 from trimaran_client.queues.queued_values import QueueBlocked as QueueBlocked
 from trimaran_client.queues.queued_values import QueuedValues
 from trimaran_client.queues.queued_values import QueueEmpty as QueueEmpty
-from trimaran_client.requests import Key, KeyLike, Put, encode_key
-from trimaran_client.system import SYSTEM
-from trimaran_client.timeouts import one_call
 
 #: What follows the name in a key from `enqueue`: nanoseconds, with a mark if the value was put back.
 _ENQUEUED: Final = re.compile(rb"\+?\d{16,}")

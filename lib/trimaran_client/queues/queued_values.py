@@ -15,16 +15,16 @@ import anyio.lowlevel
 
 from trimaran.api.errors import ApiError, DeadlineExceeded
 from trimaran_client.base_client import BaseClient
-from trimaran_client.detached import check_not_abandoned, clean_up, detached, start_clean_up, undo_if_missed
+from trimaran_client.calls.outage import RETRY_S, is_inconclusive, until_known
+from trimaran_client.data.requests import Compare, Delete, Get, Key, Put, SortBy, prefix_bounds
+from trimaran_client.data.values import KeyValue, RangePage
+from trimaran_client.life.detached import check_not_abandoned, clean_up, detached, start_clean_up, undo_if_missed
+from trimaran_client.life.timeouts import GRACE_S, CallTimeout, WaitOver, left_s, one_call
 from trimaran_client.locks.deadline import responding_within, wait_end
 from trimaran_client.locks.waiting import read_again, until_put_under
-from trimaran_client.log_relay import LOG
-from trimaran_client.outage import RETRY_S, is_inconclusive, until_known
+from trimaran_client.process.log_relay import LOG
 from trimaran_client.queues.idle_line import IdleLine, IdlePlace
 from trimaran_client.queues.oldest import Read, read_oldest
-from trimaran_client.requests import Compare, Delete, Get, Key, Put, SortBy, prefix_bounds
-from trimaran_client.timeouts import GRACE_S, CallTimeout, WaitOver, left_s, one_call
-from trimaran_client.values import KeyValue, RangePage
 
 
 class QueueEmpty(Exception):

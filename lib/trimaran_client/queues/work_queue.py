@@ -15,19 +15,19 @@ from weakref import WeakKeyDictionary
 
 from trimaran.api.errors import PermissionDenied
 from trimaran_client.background.calling import JobFunction
-from trimaran_client.closing import checked_stop_timeout
-from trimaran_client.durations import seconds, whole_seconds
-from trimaran_client.kinds import check_async
+from trimaran_client.data.durations import seconds, whole_seconds
+from trimaran_client.data.kinds import check_async
+from trimaran_client.data.named import Named
+from trimaran_client.data.requests import Compare, Delete, Get, Key, KeyLike, Op, Put, encode_key, prefix_bounds
+from trimaran_client.life.closing import checked_stop_timeout
+from trimaran_client.life.timeouts import one_call
 from trimaran_client.locks.session import SessionClient
-from trimaran_client.named import Named
+from trimaran_client.process.system import SYSTEM
 from trimaran_client.queues.consumer import Consumer, ConsumingWorker, JobForThread
 from trimaran_client.queues.delivery import Delivery, Source, read_together
 from trimaran_client.queues.idle_line import IdleLine
 from trimaran_client.queues.job import Job
 from trimaran_client.queues.job_keys import Failure, QueueKeys, RetryPolicy
-from trimaran_client.requests import Compare, Delete, Get, Key, KeyLike, Op, Put, encode_key, prefix_bounds
-from trimaran_client.system import SYSTEM
-from trimaran_client.timeouts import one_call
 
 #: How long a dead consumer keeps its job.
 JOB_TTL_S: Final = 10

@@ -20,8 +20,14 @@ import anyio
 import anyio.lowlevel
 
 from trimaran.api.errors import ApiError, PermissionDenied
+from trimaran_client.calls.outage import until_known
 from trimaran_client.client import Client
-from trimaran_client.detached import (
+from trimaran_client.data.durations import seconds
+from trimaran_client.data.kinds import check_async
+from trimaran_client.data.named import Named
+from trimaran_client.data.requests import Delete, Get, Key, KeyLike, Put, checked_lease, encode_key, fresh
+from trimaran_client.data.values import RangePage, TxnResult
+from trimaran_client.life.detached import (
     check_not_abandoned,
     clean_up,
     cleaning_up,
@@ -29,15 +35,9 @@ from trimaran_client.detached import (
     start_clean_up,
     undo_if_missed,
 )
-from trimaran_client.durations import seconds
-from trimaran_client.kinds import check_async
+from trimaran_client.life.timeouts import one_call
 from trimaran_client.locks.deadline import waiting_for
 from trimaran_client.locks.waiting import read_again, until_deleted
-from trimaran_client.named import Named
-from trimaran_client.outage import until_known
-from trimaran_client.requests import Delete, Get, Key, KeyLike, Put, checked_lease, encode_key, fresh
-from trimaran_client.timeouts import one_call
-from trimaran_client.values import RangePage, TxnResult
 
 _TEMPORARY_TTL_S: Final = 30
 

@@ -33,14 +33,14 @@ import anyio
 
 from trimaran.api.errors import ApiError
 from trimaran_client.client import Client
+from trimaran_client.data.kinds import check_async
+from trimaran_client.data.named import Named
+from trimaran_client.data.requests import Get, KeyLike, encode_key
+from trimaran_client.data.values import Event, EventKind, KeyValue, StoreReplaced
 from trimaran_client.following.follower import Follower
 from trimaran_client.following.prefix_feed import PAGE_SIZE, Changes, PrefixContents, PrefixFeed, TooLarge, size_bytes
-from trimaran_client.kinds import check_async
-from trimaran_client.named import Named
+from trimaran_client.life.timeouts import one_call
 from trimaran_client.recipes.catching_up import Goal, read_goal, reports_progress_early
-from trimaran_client.requests import Get, KeyLike, encode_key
-from trimaran_client.timeouts import one_call
-from trimaran_client.values import Event, EventKind, KeyValue, StoreReplaced
 
 SIZE_BYTES_MAX = 64 * 1024 * 1024
 HISTORY = 10_000

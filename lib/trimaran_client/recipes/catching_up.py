@@ -13,7 +13,7 @@ from dataclasses import dataclass
 
 from trimaran.api.errors import ApiError
 from trimaran_client.client import Client
-from trimaran_client.requests import Get, prefix_bounds
+from trimaran_client.data.requests import Get, prefix_bounds
 
 #: For each minor version of etcd 3, the first patch release that reports progress correctly. Later minors all do.
 _FIXED = {4: 25, 5: 8}

@@ -15,17 +15,17 @@ from datetime import timedelta
 from types import TracebackType
 
 from trimaran.api.errors import ApiError, Compacted, TooManyOps
-from trimaran_client.detached import undo_if_missed
-from trimaran_client.durations import seconds
-from trimaran_client.kinds import check_async
+from trimaran_client.data.durations import seconds
+from trimaran_client.data.kinds import check_async
+from trimaran_client.data.named import Named
+from trimaran_client.data.requests import Delete, Get, Key, KeyLike, Put, Txn, encode_key, prefix_bounds
+from trimaran_client.data.values import KeyValue, RangePage, TxnResult
+from trimaran_client.life.detached import undo_if_missed
 from trimaran_client.locks.claim_request import enter_unique_and_read
 from trimaran_client.locks.deadline import waiting_for
 from trimaran_client.locks.inner_claim import InnerClaim
 from trimaran_client.locks.session import BaseSession, inner_session
 from trimaran_client.locks.waiting import read_again, until_deleted, until_put
-from trimaran_client.named import Named
-from trimaran_client.requests import Delete, Get, Key, KeyLike, Put, Txn, encode_key, prefix_bounds
-from trimaran_client.values import KeyValue, RangePage, TxnResult
 
 
 class BarrierFull(Exception):

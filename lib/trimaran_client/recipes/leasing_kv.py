@@ -29,19 +29,19 @@ import anyio.lowlevel
 
 from trimaran.api.errors import ApiError, Compacted, LeaseNotFound
 from trimaran.api.keyrange import KeyRange
-from trimaran_client.backend import Backend
-from trimaran_client.batching import Batcher
+from trimaran_client.calls.backend import Backend
 from trimaran_client.client import Client
-from trimaran_client.durations import whole_seconds
-from trimaran_client.kinds import check_async
+from trimaran_client.data.batching import Batcher
+from trimaran_client.data.durations import whole_seconds
+from trimaran_client.data.kinds import check_async
+from trimaran_client.data.requests import Compare, Get, Key, KeyLike, Op, Put, Txn, encode_key, reads_only
+from trimaran_client.data.values import KeyValue, OpResult, PutResult, RangePage, TxnResult
+from trimaran_client.keys.namespace import Prefix
+from trimaran_client.life.timeouts import TIMEOUT_S, one_call
 from trimaran_client.locks.session import TTL_S
-from trimaran_client.namespace import Prefix
 from trimaran_client.recipes.leasing_owned import OwnedKeys, is_cacheable, page_of, spans_of
 from trimaran_client.recipes.leasing_session import GIVE_UP_MAX, REVOKE, LeasingSession
 from trimaran_client.recipes.ordering import NotingView
-from trimaran_client.requests import Compare, Get, Key, KeyLike, Op, Put, Txn, encode_key, reads_only
-from trimaran_client.timeouts import TIMEOUT_S, one_call
-from trimaran_client.values import KeyValue, OpResult, PutResult, RangePage, TxnResult
 
 #: The number of local reads before one lets other tasks run.
 _READS_PER_YIELD = 64

@@ -19,8 +19,8 @@ from dataclasses import dataclass, field
 from operator import eq, gt, lt, ne
 
 from trimaran.api.keyrange import KeyRange
-from trimaran_client.requests import Compare, Delete, Get, Op, Put, Relation, Target, Txn, encode_key
-from trimaran_client.values import KeyValue, OpResult, RangePage, TxnResult
+from trimaran_client.data.requests import Compare, Delete, Get, Op, Put, Relation, Target, Txn, encode_key
+from trimaran_client.data.values import KeyValue, OpResult, RangePage, TxnResult
 
 #: The field of a KeyValue for each number of a Target.
 _FIELDS = ("version", "create_revision", "mod_revision", "value", "lease")

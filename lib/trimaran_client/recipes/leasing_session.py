@@ -17,18 +17,18 @@ from itertools import islice
 import anyio
 
 from trimaran.api.errors import ApiError
-from trimaran_client import lease_expiry
-from trimaran_client.batching import Batcher
+from trimaran_client.calls.outage import RETRY_S
+from trimaran_client.calls.watching import Watch
 from trimaran_client.client import Client
-from trimaran_client.leasing import HeldLease
-from trimaran_client.lifetime import Lifetime
-from trimaran_client.notifier import Notifier
-from trimaran_client.outage import RETRY_S
+from trimaran_client.data.batching import Batcher
+from trimaran_client.data.requests import Delete, Key, Txn
+from trimaran_client.data.values import EventKind
+from trimaran_client.leases import lease_expiry
+from trimaran_client.leases.leasing import HeldLease
+from trimaran_client.life.lifetime import Lifetime
+from trimaran_client.life.notifier import Notifier
+from trimaran_client.life.tasks import Tasks
 from trimaran_client.recipes.leasing_owned import OwnedKeys
-from trimaran_client.requests import Delete, Key, Txn
-from trimaran_client.tasks import Tasks
-from trimaran_client.values import EventKind
-from trimaran_client.watching import Watch
 
 #: The value that asks the owner of a leasing key to release it; the same as in etcd's clients.
 REVOKE = b"REVOKE"

@@ -14,15 +14,15 @@ from dataclasses import dataclass
 from itertools import groupby
 
 from trimaran.api.errors import ApiError
-from trimaran_client.batching import OPS_MAX, Batcher, is_too_large
+from trimaran_client.calls.scanning import Scan, check_same_store
+from trimaran_client.calls.watching import Watch, outlasting
 from trimaran_client.client import Client
+from trimaran_client.data.batching import OPS_MAX, Batcher, is_too_large
+from trimaran_client.data.kinds import async_only, check_async
+from trimaran_client.data.requests import Delete, KeyLike, Put, encode_key
+from trimaran_client.data.values import Event, EventKind
 from trimaran_client.following.prefix_feed import PAGE_SIZE
-from trimaran_client.kinds import async_only, check_async
-from trimaran_client.lifetime import Lifetime
-from trimaran_client.requests import Delete, KeyLike, Put, encode_key
-from trimaran_client.scanning import Scan, check_same_store
-from trimaran_client.values import Event, EventKind
-from trimaran_client.watching import Watch, outlasting
+from trimaran_client.life.lifetime import Lifetime
 
 #: The server's default limit of operations in a transaction; etcdctl has the same.
 TXN_OPS_MAX = OPS_MAX

@@ -14,13 +14,13 @@ from types import MappingProxyType
 from typing import Any, TypeAlias
 
 from trimaran_client.client import Client
+from trimaran_client.data.kinds import check_async
+from trimaran_client.data.named import Named
+from trimaran_client.data.requests import Delete, KeyLike, Op, Put, encode_key
+from trimaran_client.data.values import EventKind, KeyValue
 from trimaran_client.following.follower import ValueFollower
 from trimaran_client.following.prefix_feed import Changes, PrefixContents, PrefixFeed
-from trimaran_client.kinds import check_async
-from trimaran_client.lifetime import Lifetime
-from trimaran_client.named import Named
-from trimaran_client.requests import Delete, KeyLike, Op, Put, encode_key
-from trimaran_client.values import EventKind, KeyValue
+from trimaran_client.life.lifetime import Lifetime
 
 
 @dataclass(frozen=True, slots=True)

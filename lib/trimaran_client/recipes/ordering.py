@@ -19,18 +19,18 @@ from contextlib import suppress
 from typing import cast
 
 from trimaran.api.errors import ApiError, FutureRev, LeaseNotFound, StatusCode
-from trimaran_client import wire
-from trimaran_client.backend import Backend, LeaseHold, MappedWatch, View, WatchStream
+from trimaran_client.calls.backend import Backend, LeaseHold, MappedWatch, View, WatchStream
 from trimaran_client.client import Client
-from trimaran_client.expiring_rpc import (
+from trimaran_client.data import wire
+from trimaran_client.data.kinds import check_async
+from trimaran_client.data.requests import Get, Op, Txn, WatchFrom, fresh, is_linearizable, reads_only
+from trimaran_client.data.values import LeaseGrant, LeaseInfo, OpResult, WatchBatch
+from trimaran_client.keys.expiring_rpc import (
     ExpiringPut,
     ExpiringResult,
     put_expiring,
 )
-from trimaran_client.kinds import check_async
-from trimaran_client.requests import Get, Op, Txn, WatchFrom, fresh, is_linearizable, reads_only
-from trimaran_client.timeouts import one_call
-from trimaran_client.values import LeaseGrant, LeaseInfo, OpResult, WatchBatch
+from trimaran_client.life.timeouts import one_call
 
 #: The number of times that all endpoints are asked before a read fails; the same as in Go's client.
 ROUNDS = 5

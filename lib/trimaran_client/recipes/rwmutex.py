@@ -11,16 +11,16 @@ from __future__ import annotations
 from datetime import timedelta
 from types import TracebackType
 
-from trimaran_client.durations import seconds
-from trimaran_client.kinds import check_async
+from trimaran_client.data.durations import seconds
+from trimaran_client.data.kinds import check_async
+from trimaran_client.data.named import Named
+from trimaran_client.data.requests import KeyLike, encode_key
 from trimaran_client.locks.claim import Claim
 from trimaran_client.locks.claim_request import enter_unique
 from trimaran_client.locks.deadline import waiting_for
 from trimaran_client.locks.inner_claim import InnerClaim
 from trimaran_client.locks.mutex import LockLost
 from trimaran_client.locks.session import BaseSession, inner_session
-from trimaran_client.named import Named
-from trimaran_client.requests import KeyLike, encode_key
 
 
 class RWMutex(Named):

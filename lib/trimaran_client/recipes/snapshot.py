@@ -22,9 +22,9 @@ import anyio.to_thread
 from trimaran.api.errors import ApiError, PermissionDenied, StatusCode
 from trimaran.api.snapshot import ALIGNMENT_BYTES, HASH_BYTES
 from trimaran.disk.fsync import PartFile
-from trimaran_client.backend import CallOptions
+from trimaran_client.calls.backend import CallOptions
 from trimaran_client.client import Client
-from trimaran_client.kinds import async_only
+from trimaran_client.data.kinds import async_only
 from trimaran_support.key_report import STATUS_PATH, KeyReport
 
 T = TypeVar("T")

@@ -15,17 +15,17 @@ import anyio
 
 from trimaran.api.errors import ApiError
 from trimaran.api.expiring_put import EXPIRING_PUT
-from trimaran_client import wire
-from trimaran_client.backend import CALL_METADATA, Backend, ResponseStream, Stage, View, WatchStream
+from trimaran_client.calls.backend import CALL_METADATA, Backend, ResponseStream, Stage, View, WatchStream
 from trimaran_client.client import Client
-from trimaran_client.expiring_rpc import (
+from trimaran_client.data import wire
+from trimaran_client.data.kinds import check_async
+from trimaran_client.data.requests import Get, Op, WatchFrom
+from trimaran_client.data.values import KeyValue, OpResult, WatchBatch
+from trimaran_client.keys.expiring_rpc import (
     ExpiringPut,
     ExpiringResult,
     put_expiring,
 )
-from trimaran_client.kinds import check_async
-from trimaran_client.requests import Get, Op, WatchFrom
-from trimaran_client.values import KeyValue, OpResult, WatchBatch
 
 if TYPE_CHECKING:
     from opentelemetry.trace import Span, Tracer, TracerProvider

@@ -20,10 +20,10 @@ import anyio
 
 from trimaran.api.errors import Compacted, DeadlineExceeded
 from trimaran_client.client import Client
-from trimaran_client.kinds import async_only
-from trimaran_client.requests import Compare, Delete, Get, Key, KeyLike, Put, encode_key, fresh
-from trimaran_client.system import SYSTEM
-from trimaran_client.values import KeyValue, RangePage, TxnResult
+from trimaran_client.data.kinds import async_only
+from trimaran_client.data.requests import Compare, Delete, Get, Key, KeyLike, Put, encode_key, fresh
+from trimaran_client.data.values import KeyValue, RangePage, TxnResult
+from trimaran_client.process.system import SYSTEM
 
 T = TypeVar("T")
 

@@ -1,4 +1,4 @@
-"""The backend for remote endpoints (trimaran_client.backend.Backend).
+"""The backend for remote endpoints (trimaran_client.calls.backend.Backend).
 
 Whatever depends on the meaning of a call is here, once: encoding, the read cache, and the check for a replaced store. The
 bytes go by a route (route.py).
@@ -12,22 +12,22 @@ from typing import Final, cast
 import anyio
 
 from trimaran.api import messages as pb
-from trimaran_client import wire
-from trimaran_client.backend import LEASE_KEEP_ALIVE, Backend, CallOptions, ResponseStream
-from trimaran_client.closed import ClientClosed
-from trimaran_client.closing import Lives
-from trimaran_client.expiring_rpc import ExpiringPut, ExpiringResult, send_expiring, send_expiring_without_loop
-from trimaran_client.forking import Process
+from trimaran_client.calls.backend import LEASE_KEEP_ALIVE, Backend, CallOptions, ResponseStream
+from trimaran_client.data import wire
+from trimaran_client.data.requests import Get, KeyLike, Op, WatchFrom, encode_key, is_linearizable, reads_only
+from trimaran_client.data.values import KeyValue, LeaseGrant, OpResult
+from trimaran_client.keys.expiring_rpc import ExpiringPut, ExpiringResult, send_expiring, send_expiring_without_loop
+from trimaran_client.leases.renewals import Renewals, RenewedLease
+from trimaran_client.life.closed import ClientClosed
+from trimaran_client.life.closing import Lives
+from trimaran_client.life.timeouts import limit_s
+from trimaran_client.process.forking import Process
 from trimaran_client.remote.caller import RemoteCaller
 from trimaran_client.remote.channel import Channel, ChannelStream, Metadata
 from trimaran_client.remote.renewals import renew_once
 from trimaran_client.remote.reopening import Reopening
 from trimaran_client.remote.route import Route
 from trimaran_client.remote.watches import RemoteWatch, Watches
-from trimaran_client.renewals import Renewals, RenewedLease
-from trimaran_client.requests import Get, KeyLike, Op, WatchFrom, encode_key, is_linearizable, reads_only
-from trimaran_client.timeouts import limit_s
-from trimaran_client.values import KeyValue, LeaseGrant, OpResult
 
 #: Never an ancestor: without a Reopening, the route refuses the calls of a forked child.
 _NO_OWNER: Final = Process()

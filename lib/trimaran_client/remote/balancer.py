@@ -19,13 +19,13 @@ from trimaran.api import errors
 from trimaran.api import messages as pb
 from trimaran.api.errors import ApiError, StatusCode
 from trimaran.backoff import Backoff, Random
-from trimaran_client.log_relay import LOG
+from trimaran_client.life.tasks import Starter, Tasks
+from trimaran_client.process.log_relay import LOG
 from trimaran_client.remote.channel import Channel
 from trimaran_client.remote.endpoint import ServerEndpoint
 from trimaran_client.remote.failures import NotSent
 from trimaran_client.remote.retrying import member_at_fault
 from trimaran_client.remote.settings import ChannelSettings
-from trimaran_client.tasks import Starter, Tasks
 
 #: The maximum lag of a member, in log entries; etcd's servers reject proposals at the same lag.
 LAG_ENTRIES_MAX = 5_000

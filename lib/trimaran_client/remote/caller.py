@@ -16,11 +16,15 @@ from trimaran.api import errors
 from trimaran.api import messages as pb
 from trimaran.api.errors import ApiError
 from trimaran.backoff import Backoff, Random
-from trimaran_client.backend import CALL_METADATA, CallOptions
-from trimaran_client.closed import ClientClosed, OwnLoop
-from trimaran_client.closing import Lives
-from trimaran_client.detached import DETACHMENT
-from trimaran_client.log_relay import LOG
+from trimaran_client.calls.backend import CALL_METADATA, CallOptions
+from trimaran_client.data.values import KeyValue
+from trimaran_client.life.closed import ClientClosed, OwnLoop
+from trimaran_client.life.closing import Lives
+from trimaran_client.life.detached import DETACHMENT
+from trimaran_client.life.tasks import Starter
+from trimaran_client.life.timeouts import CALL_DEADLINE, Deadline, with_outage
+from trimaran_client.process.log_relay import LOG
+from trimaran_client.process.system import SYSTEM
 from trimaran_client.remote.balancer import Balancer, Subchannel
 from trimaran_client.remote.channel import Channel, ChannelStream, Metadata
 from trimaran_client.remote.cluster_check import ClusterCheck
@@ -39,10 +43,6 @@ from trimaran_client.remote.retrying import (
 )
 from trimaran_client.remote.settings import ChannelSettings
 from trimaran_client.remote.tokens import AUTHENTICATE, ClientToken
-from trimaran_client.system import SYSTEM
-from trimaran_client.tasks import Starter
-from trimaran_client.timeouts import CALL_DEADLINE, Deadline, with_outage
-from trimaran_client.values import KeyValue
 
 R = TypeVar("R")
 T = TypeVar("T")

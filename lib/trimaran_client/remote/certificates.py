@@ -75,7 +75,7 @@ class CertificateFiles:
             except ValueError as error:
                 if self._context is None:
                     raise
-                from trimaran_client.log_relay import LOG  # a short command does without `logging`
+                from trimaran_client.process.log_relay import LOG  # a short command does without `logging`
 
                 LOG.warning("the previous certificates stay in use: %s", error)
             self._contents = contents

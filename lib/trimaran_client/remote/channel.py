@@ -18,7 +18,9 @@ import anyio
 import anyio.lowlevel
 
 from trimaran.api.errors import ApiError, StatusCode
-from trimaran_client.detached import check_not_abandoned
+from trimaran_client.life.detached import check_not_abandoned
+from trimaran_client.life.tasks import Starter, Tasks
+from trimaran_client.process.system import SYSTEM
 from trimaran_client.remote.calls import StreamCall, UnaryCall
 from trimaran_client.remote.dialling import dial
 from trimaran_client.remote.endpoint import ServerEndpoint
@@ -26,8 +28,6 @@ from trimaran_client.remote.failures import ConnectionLost, NotSent
 from trimaran_client.remote.grpc import GZIP_BYTES_MIN, framed
 from trimaran_client.remote.link import ServerLink
 from trimaran_client.remote.settings import ChannelSettings
-from trimaran_client.system import SYSTEM
-from trimaran_client.tasks import Starter, Tasks
 from trimaran_h2.requests import Metadata
 from trimaran_support.addresses import Address, Addresses
 from trimaran_support.dial_errors import DialFailed

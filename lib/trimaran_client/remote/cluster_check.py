@@ -12,11 +12,11 @@ from contextlib import suppress
 import anyio
 
 from trimaran.api.errors import ApiError
-from trimaran_client.log_relay import LOG
+from trimaran_client.life.tasks import Starter, Tasks
+from trimaran_client.process.log_relay import LOG
 from trimaran_client.remote.balancer import Balancer
 from trimaran_client.remote.channel import Channel
 from trimaran_client.remote.failures import MixedClusters
-from trimaran_client.tasks import Starter, Tasks
 
 _TIMEOUT_S = 2.0
 _OWN_DOWN = (

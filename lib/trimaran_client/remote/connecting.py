@@ -13,11 +13,14 @@ import anyio
 
 from trimaran.api import errors
 from trimaran.api.errors import ApiError
-from trimaran_client.backend import CallOptions
+from trimaran_client.calls.backend import CallOptions
 from trimaran_client.client import Client
-from trimaran_client.closed import ClientClosed
-from trimaran_client.durations import seconds
+from trimaran_client.data.durations import seconds
+from trimaran_client.life.closed import ClientClosed
+from trimaran_client.life.tasks import Tasks
+from trimaran_client.life.timeouts import TIMEOUT_S
 from trimaran_client.opening import Opening, prepare_loop
+from trimaran_client.process.system import SYSTEM
 from trimaran_client.remote.backend import RemoteBackend
 from trimaran_client.remote.caller import RemoteCaller
 from trimaran_client.remote.certificates import CertificateFiles
@@ -28,9 +31,6 @@ from trimaran_client.remote.settings import ChannelSettings
 from trimaran_client.remote.tokens import ClientToken
 from trimaran_client.remote.visits import Visits
 from trimaran_client.remote.watches import Watches
-from trimaran_client.system import SYSTEM
-from trimaran_client.tasks import Tasks
-from trimaran_client.timeouts import TIMEOUT_S
 from trimaran_support.tls_files import FilePath
 
 #: The oldest etcd version with every API that this client uses: learners, progress on request.

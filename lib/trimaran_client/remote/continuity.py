@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from trimaran.api import messages as pb
-from trimaran_client.values import StoreReplaced
+from trimaran_client.data.values import StoreReplaced
 
 
 class Seen:

@@ -13,7 +13,7 @@ from typing import Protocol
 
 import anyio
 
-from trimaran_client.system import SYSTEM
+from trimaran_client.process.system import SYSTEM
 
 
 class ExpiringCall(Protocol):

@@ -18,11 +18,11 @@ import anyio
 
 from trimaran.file_status import exists
 from trimaran.platforms import AF_UNIX
-from trimaran_client.file_locks import is_locked
+from trimaran_client.life.tasks import Tasks
+from trimaran_client.process.file_locks import is_locked
+from trimaran_client.process.system import SYSTEM
 from trimaran_client.remote.endpoint import ServerEndpoint, creation_advice, is_directory, request_socket
 from trimaran_client.remote.tls_handshake import shake_hands
-from trimaran_client.system import SYSTEM
-from trimaran_client.tasks import Tasks
 from trimaran_support.addresses import Address, look_up
 from trimaran_support.connecting import connect, connect_any
 from trimaran_support.dial_errors import DialFailed, describe_error

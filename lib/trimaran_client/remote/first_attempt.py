@@ -12,6 +12,8 @@ from typing import Final
 from trimaran.api import messages as pb
 from trimaran.api.errors import ApiError, DeadlineExceeded, StatusCode
 from trimaran.clock import monotonic
+from trimaran_client.process.system import SYSTEM
+from trimaran_client.process.without_loop import NeedsLoop
 from trimaran_client.remote.endpoint import parse_endpoint
 from trimaran_client.remote.leader_need import HAS_LEADER, LeaderNeed, leader_need
 from trimaran_client.remote.settings import ChannelSettings
@@ -19,8 +21,6 @@ from trimaran_client.remote.thread_connection import ThreadConnection
 from trimaran_client.remote.thread_dialling import dial_here
 from trimaran_client.remote.tokens import AUTHENTICATE, ClientToken
 from trimaran_client.remote.unary import FirstResponse, UnaryResponse
-from trimaran_client.system import SYSTEM
-from trimaran_client.without_loop import NeedsLoop
 
 _KEEP_ALIVE: Final = "/etcdserverpb.Lease/LeaseKeepAlive"
 

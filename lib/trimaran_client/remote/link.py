@@ -26,11 +26,11 @@ import anyio
 import anyio.lowlevel
 
 from trimaran.platforms import IS_WINDOWS
+from trimaran_client.life.tasks import Tasks
+from trimaran_client.process.system import SYSTEM
 from trimaran_client.remote.deadlines import Deadlines
 from trimaran_client.remote.grpc import Head
 from trimaran_client.remote.receiving import reader_of
-from trimaran_client.system import SYSTEM
-from trimaran_client.tasks import Tasks
 from trimaran_h2.client import ClientConnection
 from trimaran_h2.client_stream import ClientStream, Ending
 from trimaran_support.dial_errors import describe_error

@@ -16,13 +16,13 @@ from typing import Protocol
 import anyio
 
 from trimaran.api.errors import ApiError
-from trimaran_client.log_relay import LOG
+from trimaran_client.life.tasks import Tasks
+from trimaran_client.process.log_relay import LOG
 from trimaran_client.remote.balancer import Subchannel
 from trimaran_client.remote.caller import RemoteCaller
 from trimaran_client.remote.channel import Channel, ChannelStream, Metadata
 from trimaran_client.remote.failures import ConnectionLost, NotSent
 from trimaran_client.remote.retrying import RetryVerdict, classify_error, retry_backoff
-from trimaran_client.tasks import Tasks
 
 #: The number of consecutive rejections after which no new token is requested.
 _TOKENS_MAX = 4

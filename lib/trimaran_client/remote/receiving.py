@@ -14,7 +14,7 @@ from typing import Final
 import anyio
 import anyio.lowlevel
 
-from trimaran_client.tasks import in_asyncio_task
+from trimaran_client.life.tasks import in_asyncio_task
 from trimaran_support.proactor import end_wait, when_ready
 from trimaran_support.readiness import is_under_proactor
 

@@ -1,4 +1,4 @@
-"""Carries a client's renewals (../renewals.py) to the servers: normally all over one stream, the main one.
+"""Carries a client's renewals (../leases/renewals.py) to the servers: normally all over one stream, the main one.
 
 If a renewal gets no response, the next is also sent over a second stream: to another endpoint, or else over a new
 connection to the same. The stream that responds first becomes the main one.
@@ -15,13 +15,13 @@ import anyio
 from trimaran.api import errors
 from trimaran.api import messages as pb
 from trimaran.api.errors import ApiError
-from trimaran_client.backend import LEASE_KEEP_ALIVE, CallOptions
+from trimaran_client.calls.backend import LEASE_KEEP_ALIVE, CallOptions
+from trimaran_client.leases.renewals import Renewal, Renewals
 from trimaran_client.remote.balancer import Subchannel
 from trimaran_client.remote.caller import RemoteCaller
 from trimaran_client.remote.channel import Channel, ChannelStream, Metadata
 from trimaran_client.remote.failures import ConnectionLost
 from trimaran_client.remote.retrying import STALE_TOKEN, retry_backoff
-from trimaran_client.renewals import Renewal, Renewals
 
 _REVOKE = "/etcdserverpb.Lease/LeaseRevoke"
 

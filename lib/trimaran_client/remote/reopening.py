@@ -12,9 +12,9 @@ from threading import get_ident
 from typing import Any
 
 from trimaran_client.client import Client
-from trimaran_client.closed import ClientClosed, running_loop
-from trimaran_client.forking import Process
+from trimaran_client.life.closed import ClientClosed, running_loop
 from trimaran_client.opening import Keeper, Opening
+from trimaran_client.process.forking import Process
 from trimaran_client.remote.endpoint import ServerEndpoint
 
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Coroutine
 from typing import Any, Protocol, TypeVar
 
-from trimaran_client.backend import CallOptions
+from trimaran_client.calls.backend import CallOptions
 
 T = TypeVar("T")
 

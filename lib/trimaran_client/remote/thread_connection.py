@@ -11,11 +11,11 @@ from typing import TYPE_CHECKING, Final
 from trimaran.api.errors import ApiError, DeadlineExceeded
 from trimaran.clock import monotonic
 from trimaran.platforms import select
+from trimaran_client.process.system import NO_SIGNAL, SharedSocket
 from trimaran_client.remote.endpoint import ServerEndpoint
 from trimaran_client.remote.grpc import framed
 from trimaran_client.remote.settings import ChannelSettings
 from trimaran_client.remote.unary import UnaryResponse
-from trimaran_client.system import NO_SIGNAL, SharedSocket
 from trimaran_h2.requests import Metadata
 
 if TYPE_CHECKING:

@@ -10,11 +10,11 @@ from typing import TYPE_CHECKING, Any, Final, cast
 
 from trimaran.clock import monotonic
 from trimaran.platforms import AF_UNIX, select
+from trimaran_client.process.system import SharedSocket
+from trimaran_client.process.without_loop import NeedsLoop, complete_here
 from trimaran_client.remote.endpoint import GUEST_LOCK, ServerEndpoint, is_directory
 from trimaran_client.remote.settings import ChannelSettings
 from trimaran_client.remote.thread_connection import ThreadConnection
-from trimaran_client.system import SharedSocket
-from trimaran_client.without_loop import NeedsLoop, complete_here
 from trimaran_support.socket_paths import socket_address
 
 if TYPE_CHECKING:
@@ -47,7 +47,7 @@ def _may_exit_any_time(endpoint: ServerEndpoint) -> bool:
     """A host that another command has started waits only for the commands that have registered as its guests."""
     if not is_directory(endpoint.url):
         return False
-    from trimaran_client.file_locks import is_locked
+    from trimaran_client.process.file_locks import is_locked
 
     return is_locked(Path(endpoint.url, GUEST_LOCK))
 

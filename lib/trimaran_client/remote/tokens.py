@@ -9,7 +9,7 @@ import re
 from collections.abc import Awaitable, Callable
 
 from trimaran.api.errors import AuthNotEnabled
-from trimaran_client.system import SYSTEM
+from trimaran_client.process.system import SYSTEM
 from trimaran_h2.requests import Metadata
 
 AUTHENTICATE = "/etcdserverpb.Auth/Authenticate"

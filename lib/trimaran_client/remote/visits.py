@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-from trimaran_client.file_locks import NO_FORK, LockFile
+from trimaran_client.process.file_locks import NO_FORK, LockFile
 from trimaran_client.remote.endpoint import DIRECTORY_SOCKET, ServerEndpoint, is_directory
 from trimaran_support.dial_errors import DialFailed, describe_error
 

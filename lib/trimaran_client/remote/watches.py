@@ -22,16 +22,16 @@ from trimaran.api import errors
 from trimaran.api import messages as pb
 from trimaran.api.errors import ApiError
 from trimaran.api.watch_position import POSITIONS_FIELD
-from trimaran_client import wire
-from trimaran_client.outage import RETRY_S
+from trimaran_client.calls.outage import RETRY_S
+from trimaran_client.data import wire
+from trimaran_client.data.requests import WatchFrom
+from trimaran_client.data.values import Event, StoreReplaced, WatchBatch, WatchCompacted
 from trimaran_client.remote.caller import RemoteCaller
 from trimaran_client.remote.channel import Channel
 from trimaran_client.remote.continuity import Continuity
 from trimaran_client.remote.failures import MixedClusters
 from trimaran_client.remote.persistent_stream import PersistentStream
 from trimaran_client.remote.retrying import STALE_TOKEN, RetryVerdict, classify_error
-from trimaran_client.requests import WatchFrom
-from trimaran_client.values import Event, StoreReplaced, WatchBatch, WatchCompacted
 
 _PATH = "/etcdserverpb.Watch/Watch"
 #: The limit for unread events. Above it, the watch is cancelled, and created again later.

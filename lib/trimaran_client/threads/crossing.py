@@ -18,7 +18,7 @@ from typing import Generic, TypeVar
 import trio
 
 from trimaran.platforms import AF_UNIX, acquire_interruptibly
-from trimaran_client.system import NO_SIGNAL
+from trimaran_client.process.system import NO_SIGNAL
 from trimaran_client.threads.mailbox import Mailbox
 
 T = TypeVar("T")
@@ -97,7 +97,7 @@ class PortalCall(Outcome[T]):
     """An async function for the client's thread, where it runs in a copy of the caller's context.
 
     If the caller abandons it, it is cancelled, and `undo` gets its result if it completes anyway. `undo` is
-    cancelled from the start, so it must be a clean-up (../detached.py). One that `is_clean_up` itself is started in any case.
+    cancelled from the start, so it must be a clean-up (../life/detached.py). One that `is_clean_up` itself is started in any case.
     One that `is_ordered` starts only after the calls that its thread has abandoned were cancelled or undone.
     """
 

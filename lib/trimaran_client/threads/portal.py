@@ -17,12 +17,12 @@ from concurrent.futures import Future
 from contextlib import AbstractAsyncContextManager
 from typing import Any, Generic, Protocol, TypeVar
 
-from trimaran_client.in_progress import in_progress
+from trimaran_client.life.in_progress import in_progress
 from trimaran_client.threads.monkeypatching import check_not_patched
 
 # isort: split
 # These import trio: after monkeypatching, which explains why that would fail.
-from trimaran_client.forking import ForkedClient
+from trimaran_client.process.forking import ForkedClient
 from trimaran_client.threads.crossing import wait_any
 from trimaran_client.threads.runner import RUNNING, Runner
 from trimaran_client.threads.uwsgi_forks import prepare_uwsgi

@@ -23,13 +23,13 @@ import trio
 from trimaran.clock import monotonic
 from trimaran.platforms import register_at_fork
 from trimaran.threads import CURRENT_THREAD
-from trimaran_client.closed import ClientClosed
-from trimaran_client.detached import Abandoned
-from trimaran_client.forking import ForkedClient
-from trimaran_client.lifetime import NotOpen
-from trimaran_client.log_relay import LOG, LogRelay
+from trimaran_client.life.closed import ClientClosed
+from trimaran_client.life.detached import Abandoned
+from trimaran_client.life.lifetime import NotOpen
+from trimaran_client.life.timeouts import CLEAN_UP_S
+from trimaran_client.process.forking import ForkedClient
+from trimaran_client.process.log_relay import LOG, LogRelay
 from trimaran_client.threads.crossing import Inbox, Outcome, PortalCall
-from trimaran_client.timeouts import CLEAN_UP_S
 
 C = TypeVar("C")
 T = TypeVar("T")

@@ -15,7 +15,7 @@ import sys
 from functools import cache
 from typing import Any, Final
 
-from trimaran_client.log_relay import LOG
+from trimaran_client.process.log_relay import LOG
 
 _FORK_HOOKS: Final = "py-call-uwsgi-fork-hooks"
 

@@ -11,13 +11,13 @@ from typing import Final
 import anyio
 
 from trimaran.api.keyrange import KeyRange
-from trimaran_client.backend import Backend
-from trimaran_client.log_relay import LOG
-from trimaran_client.requests import Get, WatchFrom, fresh
+from trimaran_client.calls.backend import Backend
+from trimaran_client.calls.watching import Watch
+from trimaran_client.data.requests import Get, WatchFrom, fresh
+from trimaran_client.data.values import Event, EventKind, StoreReplaced, WatchCompacted
+from trimaran_client.process.log_relay import LOG
 from trimaran_client.undo.errors import HistoryCompacted
 from trimaran_client.undo.history import History
-from trimaran_client.values import Event, EventKind, StoreReplaced, WatchCompacted
-from trimaran_client.watching import Watch
 
 _SILENCE_S: Final = 1.0
 

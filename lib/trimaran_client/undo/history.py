@@ -17,13 +17,13 @@ from typing import Final
 
 import anyio
 
-from trimaran_client.backend import Backend
-from trimaran_client.lifetime import Lifetime
-from trimaran_client.requests import Get, WatchFrom, fresh
+from trimaran_client.calls.backend import Backend
+from trimaran_client.calls.watching import Watch
+from trimaran_client.data.requests import Get, WatchFrom, fresh
+from trimaran_client.data.values import Event, StoreReplaced, WatchBatch, WatchCompacted
+from trimaran_client.life.lifetime import Lifetime
 from trimaran_client.undo import times
 from trimaran_client.undo.times import TimeLike
-from trimaran_client.values import Event, StoreReplaced, WatchBatch, WatchCompacted
-from trimaran_client.watching import Watch
 
 #: etcd sends a watch that is behind up to 1,000 revisions at a time. A resumed watch may drop the first one.
 _FULL_BATCH_REVISIONS: Final = 999

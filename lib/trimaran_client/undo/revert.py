@@ -18,16 +18,16 @@ import anyio.lowlevel
 
 from trimaran.api.errors import Compacted, FutureRev
 from trimaran.api.keyrange import KeyRange
-from trimaran_client.backend import Backend
-from trimaran_client.lifetime import Lifetime
-from trimaran_client.scanning import Pages
+from trimaran_client.calls.backend import Backend
+from trimaran_client.calls.scanning import Pages
+from trimaran_client.data.values import KeyValue
+from trimaran_client.life.lifetime import Lifetime
 from trimaran_client.undo import times
 from trimaran_client.undo.deletions import Deletions, current_revision
 from trimaran_client.undo.spool import Spool
 from trimaran_client.undo.steps import Differences, Leases, RevertAction, RevertStep, SourcePages
 from trimaran_client.undo.times import TimeLike
 from trimaran_client.undo.writer import RevertResult, SkipReason, Writer
-from trimaran_client.values import KeyValue
 
 #: The spool's rows are RevertSteps as plain tuples.
 _Steps: TypeAlias = Spool[tuple[Any, ...]]

@@ -14,9 +14,9 @@ from typing import Final, NamedTuple, TypeAlias
 from trimaran.api.errors import PermissionDenied
 from trimaran.api.keyrange import KeyRange
 from trimaran.api.ttl_lease import is_ttl_lease
-from trimaran_client.backend import Backend
-from trimaran_client.scanning import PAGE_BYTES
-from trimaran_client.values import KeyValue
+from trimaran_client.calls.backend import Backend
+from trimaran_client.calls.scanning import PAGE_BYTES
+from trimaran_client.data.values import KeyValue
 
 #: Returns the next KeyValues in key order; none at the end.
 NextPage: TypeAlias = Callable[[], Awaitable[Iterable[KeyValue]]]

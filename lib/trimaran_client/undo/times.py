@@ -11,12 +11,12 @@ from typing import Final, TypeAlias
 
 from trimaran.api import messages as pb
 from trimaran.api.errors import ApiError, Compacted, FutureRev, PermissionDenied, StatusCode, StatusError
-from trimaran_client.backend import Backend
-from trimaran_client.log_relay import LOG
-from trimaran_client.requests import Get, WatchFrom
+from trimaran_client.calls.backend import Backend
+from trimaran_client.calls.watching import Watch
+from trimaran_client.data.requests import Get, WatchFrom
+from trimaran_client.data.values import WatchCompacted
+from trimaran_client.process.log_relay import LOG
 from trimaran_client.undo.errors import HistoryCompacted, TimesUnavailable
-from trimaran_client.values import WatchCompacted
-from trimaran_client.watching import Watch
 from trimaran_support.times import format_time, parse_time
 
 #: Text such as "10m" or "2026-03-14T09:26:53Z", a datetime (local time if it is naive), or an age.

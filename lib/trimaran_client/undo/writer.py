@@ -14,12 +14,12 @@ from typing import Final
 from trimaran.api import errors
 from trimaran.api import messages as pb
 from trimaran.api.errors import ApiError, LeaseNotFound, StatusCode
-from trimaran_client.backend import Backend
-from trimaran_client.batching import Batcher, is_too_large
-from trimaran_client.requests import Compare, Delete, Get, Put, Relation, Target, Txn
+from trimaran_client.calls.backend import Backend
+from trimaran_client.data.batching import Batcher, is_too_large
+from trimaran_client.data.requests import Compare, Delete, Get, Put, Relation, Target, Txn
+from trimaran_client.data.values import RangePage
 from trimaran_client.undo.deletions import Deletions
 from trimaran_client.undo.steps import RevertAction, RevertStep
-from trimaran_client.values import RangePage
 
 _SKIPPED_LISTED_MAX: Final = 100
 #: With these codes, the server has refused the request's content, and has written nothing.

@@ -8,8 +8,8 @@ from contextlib import AbstractAsyncContextManager, asynccontextmanager, closing
 from trimaran.api.call import ConnectionAddress
 from trimaran.runtime.interface import Node
 from trimaran_client.client import Client
-from trimaran_client.closing import life_of
 from trimaran_client.embedded.backend import EmbeddedBackend
+from trimaran_client.life.closing import life_of
 from trimaran_server.callers.calls import Caller, CallerCalls
 from trimaran_server.pipeline.pipeline import Pipeline
 

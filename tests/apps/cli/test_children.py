@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from trimaran_cli.ctl import children
-from trimaran_client.values import KeyValue, RangePage
+from trimaran_client.data.values import KeyValue, RangePage
 
 
 class Index:

@@ -16,8 +16,8 @@ from trimaran_cli.deployment import certificates
 from trimaran_cli.deployment.differences import LiveState, _summary, differences, problems_within
 from trimaran_cli.deployment.existing import Deployment, read_toml
 from trimaran_cli.deployment.members import _add, _leaving, _placed, _remove, _require_locked_out
+from trimaran_client.data.values_cluster import Member
 from trimaran_client.remote.certificates import client_context
-from trimaran_client.values_cluster import Member
 
 
 def test_all_certificates_are_revoked_without_the_users_folder_and_with_an_offline_ca(prod):

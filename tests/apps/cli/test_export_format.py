@@ -9,8 +9,8 @@ import pytest
 from trimaran_cli.ctl import json_reader
 from trimaran_cli.ctl.export_format import TAIL, entry, head, read_keys
 from trimaran_cli.ctl.json_reader import JsonReader
+from trimaran_client.data.values import KeyValue
 from trimaran_client.undo import spool
-from trimaran_client.values import KeyValue
 
 KVS = [
     KeyValue("größe".encode(), '\x1b[2J\x7f\x9b\u202e"\\\r\n😀'.encode()),

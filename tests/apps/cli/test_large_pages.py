@@ -10,9 +10,10 @@ from tests.servers import ETCD, etcd, running
 from tests.servers import trimaran as trimaran_server
 from trimaran import connect, connect_blocking
 from trimaran.api.errors import ApiError
-from trimaran_client import scanning, wire
+from trimaran_client.calls import scanning
+from trimaran_client.data import wire
+from trimaran_client.data.requests import Put
 from trimaran_client.recipes.mirror import Mirror
-from trimaran_client.requests import Put
 
 PAGE_BYTES = 100_000
 VALUES = {

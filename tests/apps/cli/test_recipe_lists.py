@@ -11,7 +11,7 @@ from tests import servers
 from tests.apps.cli.busy_app import HOSTILE, REQUEST_BYTES_MAX, busy_app, dead_letter, listed, parked_letter
 from tests.apps.cli.ctl import trimaran
 from trimaran import connect_blocking, open_store_blocking
-from trimaran_client.scanning import Pages
+from trimaran_client.calls.scanning import Pages
 
 pytestmark = pytest.mark.long
 

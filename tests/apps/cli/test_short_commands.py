@@ -19,10 +19,10 @@ from tests.apps.cli import ctl
 from trimaran.api import errors
 from trimaran_cli import main
 from trimaran_cli.ctl import session
+from trimaran_client.process.system import SYSTEM
 from trimaran_client.remote import thread_dialling
 from trimaran_client.remote.failures import ConnectionLost
 from trimaran_client.remote.thread_connection import ThreadConnection
-from trimaran_client.system import SYSTEM
 
 pytestmark = pytest.mark.posix
 

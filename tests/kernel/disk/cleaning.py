@@ -2,7 +2,7 @@
 
 import os
 
-from trimaran_client.file_locks import LockFile
+from trimaran_client.process.file_locks import LockFile
 
 
 def is_spared(path):

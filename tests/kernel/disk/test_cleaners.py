@@ -11,7 +11,7 @@ from tests.system.durability.nodes import QUIET, settings
 from trimaran.disk.cleaners import CleanerGuard
 from trimaran.disk.datadir import open_data_dir
 from trimaran.flock import try_lock
-from trimaran_client.file_locks import LockFile
+from trimaran_client.process.file_locks import LockFile
 from trimaran_server.lifecycle import open_node
 
 

@@ -9,7 +9,7 @@ import trimaran
 from tests.lib.client.ends import SOON_S
 from trimaran.api import errors
 from trimaran.api.errors import ApiError
-from trimaran_client.backend import CallOptions
+from trimaran_client.calls.backend import CallOptions
 from trimaran_client.remote.backend import RemoteBackend
 from trimaran_client.remote.caller import Deadline, _Attempts
 from trimaran_client.remote.channel import Channel, Metadata

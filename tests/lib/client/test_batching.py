@@ -6,7 +6,7 @@ import pytest
 
 from tests import servers
 from trimaran import Put, connect, errors
-from trimaran_client.batching import Batcher
+from trimaran_client.data.batching import Batcher
 from trimaran_client.recipes.mirror import Copy
 
 pytestmark = pytest.mark.anyio

@@ -7,7 +7,7 @@ from typing import TypedDict
 import pytest
 
 import trimaran
-from trimaran_client.codec import codec_of
+from trimaran_client.codecs.codec import codec_of
 
 
 @dataclass

@@ -17,7 +17,7 @@ from trimaran.api import errors
 from trimaran.api import messages as pb
 from trimaran.client import open_node_asyncio
 from trimaran_client import Client, Delete, DeleteResult, Get, Key, Put, PutResult, RangePage, Txn, TxnResult
-from trimaran_client.backend import CallOptions, LeaseHold, ResponseStream
+from trimaran_client.calls.backend import CallOptions, LeaseHold, ResponseStream
 from trimaran_host.embedded.aio import AsyncioHold, AsyncioResponses
 
 pytestmark = pytest.mark.anyio

@@ -9,7 +9,7 @@ from tests.lib.client.ends import SOON_S, End
 from tests.lib.client.own_ends import OwnEnd
 from trimaran.api import messages as pb
 from trimaran_client import Client, Cluster, LearnerMode, LearnerPolicy, Member, errors
-from trimaran_client.backend import Backend
+from trimaran_client.calls.backend import Backend
 
 pytestmark = pytest.mark.anyio
 

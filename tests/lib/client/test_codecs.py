@@ -18,7 +18,7 @@ pytest.importorskip("pydantic")
 import pydantic
 from pydantic import AfterValidator, AliasChoices, AliasPath, BaseModel, Field, RootModel, SecretStr, TypeAdapter
 
-from trimaran_client.codec import JSON, TEXT, codec_of
+from trimaran_client.codecs.codec import JSON, TEXT, codec_of
 
 Colour = Enum("Colour", ["RED", "GREEN"])
 

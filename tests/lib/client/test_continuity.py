@@ -15,12 +15,12 @@ from tests.lib.client.ends import SOON_S
 from trimaran import errors, recipes
 from trimaran.api import messages as pb
 from trimaran.client import TEXT, Permission
-from trimaran_client import wire
+from trimaran_client.data import wire
+from trimaran_client.life.tasks import Tasks
 from trimaran_client.remote.channel import Channel
 from trimaran_client.remote.cluster_check import ClusterCheck
 from trimaran_client.remote.continuity import Continuity
 from trimaran_client.remote.watches import Watches
-from trimaran_client.tasks import Tasks
 
 OLD_REVISION = 20
 #: Whether the cluster ID changes, and the revision of the new store.

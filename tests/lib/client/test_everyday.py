@@ -15,8 +15,8 @@ from tests.servers import child_environment
 from trimaran import recipes
 from trimaran.api import messages as pb
 from trimaran_client import JSON, Client, EventKind, TypedEvent
-from trimaran_client.backend import View
-from trimaran_client.requests import Txn
+from trimaran_client.calls.backend import View
+from trimaran_client.data.requests import Txn
 
 pytestmark = pytest.mark.anyio
 
@@ -170,7 +170,7 @@ async def test_pydantic_model_round_trips_with_aliases(end):
 def test_dataclasses_do_not_need_pydantic():
     code = (
         "import sys, dataclasses, trimaran; sys.modules['pydantic'] = None\n"
-        "from trimaran_client.codec import codec_of\n"
+        "from trimaran_client.codecs.codec import codec_of\n"
         "print(codec_of(dataclasses.make_dataclass('Point', [('x', int)])).decode(b'{\"x\": 1}'))"
     )
     assert subprocess.check_output([sys.executable, "-c", code], env=child_environment(), text=True) == "Point(x=1)\n"

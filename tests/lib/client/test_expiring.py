@@ -11,7 +11,7 @@ from trimaran import errors, recipes
 from trimaran.api import messages as pb
 from trimaran.api.expiring_put import EXPIRING_PUT
 from trimaran_client import JSON, Client
-from trimaran_client.backend import View
+from trimaran_client.calls.backend import View
 
 pytestmark = pytest.mark.anyio
 

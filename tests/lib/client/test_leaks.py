@@ -8,8 +8,8 @@ import pytest
 from tests.lib.client.ends import SOON_S
 from trimaran import errors, recipes
 from trimaran_client import JSON, Client, Permission
-from trimaran_client.backend import View
-from trimaran_client.closing import life_of
+from trimaran_client.calls.backend import View
+from trimaran_client.life.closing import life_of
 
 pytestmark = pytest.mark.anyio
 

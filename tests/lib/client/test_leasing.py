@@ -82,7 +82,7 @@ def test_kept_alive_lease_outlives_its_ttl_and_a_plain_one_expires(
             clock.rate = 1.0  # a stopping node polls until its threads have ended, so the clock has to run
 
     clock = MockClock(rate=0.0)
-    monkeypatch.setattr("trimaran_client.lease_expiry.now", clock.current_time)
+    monkeypatch.setattr("trimaran_client.leases.lease_expiry.now", clock.current_time)
     trio.run(main, clock=clock)
 
 

@@ -18,9 +18,9 @@ from tests.servers import child_environment
 from trimaran import recipes
 from trimaran.api import messages as pb
 from trimaran_client import JSON, NotOpen
+from trimaran_client.life.tasks import Tasks
 from trimaran_client.locks.lock import LockBlock
 from trimaran_client.locks.spare_leases import ReusableLease
-from trimaran_client.tasks import Tasks
 
 pytestmark = pytest.mark.anyio
 

@@ -19,7 +19,7 @@ from trimaran.api import errors
 from trimaran.api.messages import LockRequest
 from trimaran.client import open_node, open_node_asyncio, open_node_blocking
 from trimaran_client import Client
-from trimaran_client.closed import ClientClosed
+from trimaran_client.life.closed import ClientClosed
 from trimaran_client.threads.mailbox import Mailbox
 
 LOCK = "/v3lockpb.Lock/Lock"

@@ -14,11 +14,11 @@ from tests.lib.client.proxy import Proxy
 from trimaran import Get, errors, recipes
 from trimaran.api import messages as pb
 from trimaran_client import JSON, Alarm, AlarmKind, CallOptions, Client, CodecView, Permission
-from trimaran_client.auth import Auth
-from trimaran_client.backend import View
-from trimaran_client.cluster import Cluster
-from trimaran_client.maintenance import Maintenance
-from trimaran_client.requests import Txn
+from trimaran_client.admin.auth import Auth
+from trimaran_client.admin.cluster import Cluster
+from trimaran_client.admin.maintenance import Maintenance
+from trimaran_client.calls.backend import View
+from trimaran_client.data.requests import Txn
 
 pytestmark = pytest.mark.anyio
 
@@ -173,8 +173,8 @@ async def test_call_to_a_server_that_never_responds_ends_at_its_deadline(trimara
     """All other limits are out of reach, so nothing else can end the call. The server never gets the request."""
     monkeypatch.setattr("trimaran_client.locks.deadline.WAIT_DEADLINE_S_MIN", 0)
     monkeypatch.setattr("trimaran_client.locks.deadline.GRACE_S", 0)
-    monkeypatch.setattr("trimaran_client.detached.CLEAN_UP_S", 0)  # for closing
-    monkeypatch.setattr("trimaran_client.outage.CLEAN_UP_S", NEVER_S)
+    monkeypatch.setattr("trimaran_client.life.detached.CLEAN_UP_S", 0)  # for closing
+    monkeypatch.setattr("trimaran_client.calls.outage.CLEAN_UP_S", NEVER_S)
     prepare, call = CALLS[name]
     limits = dict.fromkeys(("timeout_s", "dial_timeout_s", "keepalive_interval_s"), NEVER_S)
     with Proxy(int(trimaran_url.rpartition(":")[2])) as proxy, anyio.fail_after(SOON_S):

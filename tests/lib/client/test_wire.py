@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from trimaran.api.put import parse_put
 from trimaran.state.cost import KV_OVERHEAD, put_cost
 from trimaran_client import Put, Txn
-from trimaran_client.wire import plain_put, put_request, txn_request
+from trimaran_client.data.wire import plain_put, put_request, txn_request
 
 
 @given(st.one_of(st.text(min_size=1), st.binary(min_size=1)), st.binary(min_size=1))

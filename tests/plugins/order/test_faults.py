@@ -20,8 +20,8 @@ from tests.system.cluster.history import Load, check_hashes, open_requests
 from tests.system.cluster.nemeses import SOME, Nemesis
 from trimaran.api import messages as pb
 from trimaran.api.errors import HistoryLost
-from trimaran_client import wire
-from trimaran_client.requests import WatchFrom
+from trimaran_client.data import wire
+from trimaran_client.data.requests import WatchFrom
 
 pytestmark = [pytest.mark.long, pytest.mark.cluster]
 

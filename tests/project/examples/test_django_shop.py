@@ -16,7 +16,7 @@ from tests.servers import REPOSITORY
 LABELS = """
 import pathlib, time
 from django.db import connection
-from trimaran_client.in_progress import in_progress
+from trimaran_client.life.in_progress import in_progress
 
 def print_label(job):
     while job.value == b'"slow"' and not (in_progress().is_exiting or job.portal.is_closing):

@@ -25,9 +25,9 @@ import grpc
 from tests.system.cluster.client import Client, failure
 from tests.system.cluster.harness import Cluster, wait_for
 from trimaran.api import messages as pb
-from trimaran_client import wire
-from trimaran_client.requests import Delete, Get, Key, Put, Txn, WatchFrom
-from trimaran_client.values import RangePage, TxnResult
+from trimaran_client.data import wire
+from trimaran_client.data.requests import Delete, Get, Key, Put, Txn, WatchFrom
+from trimaran_client.data.values import RangePage, TxnResult
 from trimaran_testing.sim.checks import check_history
 from trimaran_testing.sim.history import CallOutcome, History, Recorder
 from trimaran_testing.sim.rpc import Compact, Request, Result

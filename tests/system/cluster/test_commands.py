@@ -8,7 +8,7 @@ from tests.apps.cli.ctl import trimaran
 from tests.system.cluster.harness import cluster_of, wait_for
 from tests.system.cluster.proxy import Policy, Rule
 from trimaran import connect_blocking
-from trimaran_client.system import SYSTEM
+from trimaran_client.process.system import SYSTEM
 
 pytestmark = [pytest.mark.long, pytest.mark.cluster]
 

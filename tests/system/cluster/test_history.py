@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from tests.system.cluster.history import check_members_forward
-from trimaran_client.requests import Get
-from trimaran_client.values import RangePage
+from trimaran_client.data.requests import Get
+from trimaran_client.data.values import RangePage
 from trimaran_testing.sim.history import Recorder
 
 

@@ -21,7 +21,7 @@ from tests.apps.host.shared.hosts import has_host, hosts, refusal, releases, rep
 from tests.compatibility.released.released_build import PREVIOUS_VERSION, package_path, released_build
 from tests.servers import child_environment, free_ports
 from trimaran.disk.datadir import LOCK
-from trimaran_client.file_locks import is_locked
+from trimaran_client.process.file_locks import is_locked
 
 pytestmark = [pytest.mark.long, pytest.mark.cluster, pytest.mark.timeout(900)]
 

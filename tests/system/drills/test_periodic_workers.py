@@ -29,7 +29,7 @@ WORKER = f"""
 import json, os, signal, sys, time, trimaran
 signal.signal(signal.SIGTERM, lambda *_: sys.exit())
 if sys.argv[2:]:
-    from trimaran_client.system import SYSTEM
+    from trimaran_client.process.system import SYSTEM
     SYSTEM.unix_time = lambda: os.stat(sys.argv[2]).st_mtime
 store = trimaran.open_store_blocking(sys.argv[1], open_timeout_s=120)
 

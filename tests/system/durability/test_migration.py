@@ -32,7 +32,7 @@ from trimaran_cli.migration.cutover import MigrationProgress
 from trimaran_cli.migration.directory import migrate
 from trimaran_cli.migration.fence import MigrationFailed
 from trimaran_client import AlarmKind, BlockingClient, connect_blocking, errors
-from trimaran_client.requests import Delete, Put
+from trimaran_client.data.requests import Delete, Put
 from trimaran_tools.catch_up import CatchUpDirectory, CatchUpError, Change
 from trimaran_tools.new_directory import NewDirectory
 from trimaran_tools.snapshot_file import RestoreError

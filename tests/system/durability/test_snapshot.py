@@ -42,7 +42,7 @@ from trimaran.hooks.storage import StorageForeignError
 from trimaran.state.dump import read_dump
 from trimaran.state.membership import cluster_id, member_id
 from trimaran_cli import main
-from trimaran_client.values import WatchCompacted
+from trimaran_client.data.values import WatchCompacted
 from trimaran_server.lifecycle import open_node
 from trimaran_server.node import Node
 from trimaran_tools import restore as restore_module

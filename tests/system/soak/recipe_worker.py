@@ -22,8 +22,8 @@ async def main(seed, endpoints, options, pause_in):
     import trimaran
     from trimaran import errors, recipes
     from trimaran_client import Client
-    from trimaran_client.backend import View
-    from trimaran_client.outage import is_outage
+    from trimaran_client.calls.backend import View
+    from trimaran_client.calls.outage import is_outage
 
     chance, pauses = Random(seed), []
     signal.signal(signal.SIGUSR1, lambda *_: pauses.append(pause_in))

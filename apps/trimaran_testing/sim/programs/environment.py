@@ -13,7 +13,7 @@ from unittest.mock import patch
 
 import trio
 
-from trimaran_client.system import SYSTEM, System
+from trimaran_client.process.system import SYSTEM, System
 from trimaran_support import addresses
 from trimaran_testing.sim.aio.ordering import ordered_cancellation
 from trimaran_testing.sim.loop import SECOND_US

@@ -13,11 +13,11 @@ import anyio
 import trio
 
 from trimaran.api.errors import ApiError, NoSpace
-from trimaran_client.backend import Backend, View
+from trimaran_client.calls.backend import Backend, View
 from trimaran_client.client import Client
-from trimaran_client.expiring_rpc import ExpiringPut, ExpiringResult, put_expiring
-from trimaran_client.requests import Op, reads_only
-from trimaran_client.values import KeyValue, OpResult
+from trimaran_client.data.requests import Op, reads_only
+from trimaran_client.data.values import KeyValue, OpResult
+from trimaran_client.keys.expiring_rpc import ExpiringPut, ExpiringResult, put_expiring
 from trimaran_testing.sim.loop import SECOND_US
 from trimaran_testing.sim.plan_types import LAST_QUIET_US, PlannedClient
 from trimaran_testing.sim.process import Process

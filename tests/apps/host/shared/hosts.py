@@ -15,7 +15,7 @@ from tests.lib.client.embedded.programs import DEADLINE_S
 from tests.servers import child_environment
 from trimaran import Get, errors
 from trimaran_client.blocking.remote_client import open_in_thread
-from trimaran_client.file_locks import is_locked
+from trimaran_client.process.file_locks import is_locked
 from trimaran_host.shared.guest import Guest
 from trimaran_host.shared.run_directory import RunDirectory
 

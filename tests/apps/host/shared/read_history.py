@@ -21,7 +21,7 @@ from tests.apps.host.shared.readers import KEYS
 from tests.lib.client.embedded.programs import DEADLINE_S
 from tests.servers import child_environment
 from trimaran import Delete, Put, open_store_blocking
-from trimaran_client.file_locks import is_locked
+from trimaran_client.process.file_locks import is_locked
 
 #: Only read on command, so no call for it is under way otherwise.
 QUIET = "quiet"

@@ -20,7 +20,7 @@ from types import SimpleNamespace
 
 import trimaran
 from trimaran import errors
-from trimaran_client import wire
+from trimaran_client.data import wire
 
 KEYS = [f"k/{number}" for number in range(6)]
 PACE_S = 0.02

@@ -43,7 +43,7 @@ def test_host_is_ready_without_the_client_and_unused_libraries(tmp_path, monkeyp
     start, _ = RunDirectory(tmp_path).log.read_text().split("INFO ready")
     loaded = {line.rpartition("|")[2].strip() for line in start.splitlines()}
     assert "trimaran_host.background" in loaded
-    assert not loaded & {"asyncio", "click", "cryptography", "structlog", "trimaran_client.backend"}
+    assert not loaded & {"asyncio", "click", "cryptography", "structlog", "trimaran_client.calls.backend"}
 
 
 def test_error_of_the_host_still_reaches_the_program(tmp_path):

@@ -204,7 +204,7 @@ def test_file_system_without_locks_is_refused(tmp_path, monkeypatch, effect):
 def test_mount_with_local_locks_is_refused(tmp_path, monkeypatch):
     device, mounts = tmp_path.stat().st_dev, tmp_path / "mountinfo"
     mounts.write_text(f"36 35 {os.major(device)}:{os.minor(device)} / /mnt rw shared:1 - nfs server:/ rw,nolock\n")
-    monkeypatch.setattr("trimaran_client.file_locks._MOUNTS", mounts)
+    monkeypatch.setattr("trimaran_client.process.file_locks._MOUNTS", mounts)
     with pytest.raises(StorageError, match="mounted with nolock"):
         open_store_blocking(tmp_path / "data")
 

@@ -9,7 +9,7 @@ import pytest
 from tests.apps.host.shared.hosts import until
 from tests.build import source_files
 from trimaran import open_store_blocking
-from trimaran_client.system import SYSTEM
+from trimaran_client.process.system import SYSTEM
 from trimaran_host.shared.notices import PASSING, NoticeLog, NoticeReader
 from trimaran_host.shared.run_directory import RunDirectory
 

@@ -24,7 +24,7 @@ from tests.lib.client.embedded.programs import DEADLINE_S
 from tests.plugins.tasks.backup.live import cli
 from tests.servers import free_port
 from trimaran import errors, open_store_blocking
-from trimaran_client.file_locks import is_locked
+from trimaran_client.process.file_locks import is_locked
 from trimaran_host.shared import attachment, decision
 from trimaran_host.shared.differences import differences
 from trimaran_host.shared.run_directory import RunDirectory

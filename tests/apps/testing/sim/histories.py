@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from trimaran_client.requests import Delete, Get, Put
-from trimaran_client.values import DeleteResult, KeyValue, PutResult, RangePage
+from trimaran_client.data.requests import Delete, Get, Put
+from trimaran_client.data.values import DeleteResult, KeyValue, PutResult, RangePage
 from trimaran_testing.sim.history import CallOutcome, History, Moment, Operation
 from trimaran_testing.sim.rpc import Request, Result
 

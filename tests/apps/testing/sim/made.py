@@ -13,8 +13,8 @@ from random import Random
 
 from trimaran.api import errors
 from trimaran.api.errors import ApiError
-from trimaran_client.requests import Compare, Delete, Get, Put, Relation, Target, Txn, WatchFrom
-from trimaran_client.values import Event, EventKind, KeyValue, LeaseGrant
+from trimaran_client.data.requests import Compare, Delete, Get, Put, Relation, Target, Txn, WatchFrom
+from trimaran_client.data.values import Event, EventKind, KeyValue, LeaseGrant
 from trimaran_testing.sim import model
 from trimaran_testing.sim.history import History, Recorder
 from trimaran_testing.sim.rpc import Compact, Grant, KeepAlive, Request, Result, Revoke, keys_of

@@ -12,8 +12,8 @@ from hypothesis import strategies as st
 from tests.apps.testing.sim.made import S, made
 from trimaran.api import errors
 from trimaran.api.errors import ApiError
-from trimaran_client.requests import Delete, Get, Put, Txn, WatchFrom
-from trimaran_client.values import (
+from trimaran_client.data.requests import Delete, Get, Put, Txn, WatchFrom
+from trimaran_client.data.values import (
     DeleteResult,
     Event,
     EventKind,

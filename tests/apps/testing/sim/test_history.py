@@ -6,9 +6,9 @@ import pytest
 
 from trimaran.api import errors
 from trimaran.api import messages as pb
+from trimaran_client.data.requests import Get, Key, Put, Txn, WatchFrom
+from trimaran_client.data.values import Event, EventKind, KeyValue, PutResult, TxnResult
 from trimaran_client.remote.failures import ConnectionLost, NotSent
-from trimaran_client.requests import Get, Key, Put, Txn, WatchFrom
-from trimaran_client.values import Event, EventKind, KeyValue, PutResult, TxnResult
 from trimaran_testing.sim import rpc
 from trimaran_testing.sim.history import CallOutcome, Recorder
 

@@ -10,8 +10,8 @@ from hypothesis import strategies as st
 
 from tests.apps.testing.sim.histories import Line, delete, history, kv, put, read
 from tests.apps.testing.sim.made import made
-from trimaran_client.requests import Compare, Put, Relation, Target, Txn
-from trimaran_client.values import KeyValue, PutResult, TxnResult
+from trimaran_client.data.requests import Compare, Put, Relation, Target, Txn
+from trimaran_client.data.values import KeyValue, PutResult, TxnResult
 from trimaran_testing.sim.linearizability import check
 
 

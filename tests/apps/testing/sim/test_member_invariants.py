@@ -10,7 +10,7 @@ import pytest
 from tests.apps.testing.sim.plans import changes_members_during, writes_during_an_outage
 from trimaran.api import errors
 from trimaran.api import messages as pb
-from trimaran_client.requests import Get
+from trimaran_client.data.requests import Get
 from trimaran_testing.sim import lease_deadlines, shared_log
 from trimaran_testing.sim.administration import PROCEDURES
 from trimaran_testing.sim.plan import make_plan

@@ -129,7 +129,7 @@ def test_reference_to_a_task_is_found_by_a_dropped_generator(role):
         return has(plan, role) and not has(plan, *{"lock", "work queue"} - {role}) and habits_of(plan).drops_generators
 
     settings = replace(SETTINGS, members=1, asyncio=True)
-    with mutated(Mutation("a task is kept alive", "trimaran_client.tasks:task_identity", "weakref.ref(", "(")):
+    with mutated(Mutation("a task is kept alive", "trimaran_client.life.tasks:task_identity", "weakref.ref(", "(")):
         failed = first_failure(settings, can_show, 20)
     assert str(failed.violation).startswith("dropped generator")
     assert run(failed.plan.seed, settings).violation is None
@@ -192,7 +192,7 @@ BUGS = [
     (
         Mutation(
             "a late response is ignored",
-            "trimaran_client.renewals:RenewedLease.acknowledge",
+            "trimaran_client.leases.renewals:RenewedLease.acknowledge",
             "> self.acknowledged_at",
             ">= self.sent_at",
         ),
@@ -202,7 +202,7 @@ BUGS = [
     (
         Mutation(
             "a watch does not resume",
-            "trimaran_client.watching:Watch._waits_out",
+            "trimaran_client.calls.watching:Watch._waits_out",
             "return ",
             "return False  # ",
         ),
@@ -212,7 +212,7 @@ BUGS = [
     (
         Mutation(
             "a cancelled call stays",
-            "trimaran_client.detached:_is_cancelled",
+            "trimaran_client.life.detached:_is_cancelled",
             "== -inf",
             "is None",
         ),
@@ -234,7 +234,7 @@ BUGS = [
     (
         Mutation(
             "a holder ignores its lease's deadline",
-            "trimaran_client.lease_expiry:Expiry.extend",
+            "trimaran_client.leases.lease_expiry:Expiry.extend",
             "sent_at + ttl_s",
             "sent_at + 3 * ttl_s",
         ),
@@ -440,7 +440,7 @@ ASYNCIO_BUGS = [
         [
             Mutation(
                 "detached calls are listed",
-                "trimaran_client.asyncio_tasks:spawn_unlisted_task",
+                "trimaran_client.life.asyncio_tasks:spawn_unlisted_task",
                 "asyncio._unregister_task(task)",
                 "asyncio._unregister_task(task); stage is stage.LAST or loop.call_soon(asyncio._register_task, task)",
             )

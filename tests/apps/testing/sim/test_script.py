@@ -3,9 +3,9 @@
 import pytest
 
 from trimaran.api import errors
+from trimaran_client.data.requests import Put
+from trimaran_client.data.values import PutResult
 from trimaran_client.remote.failures import NotSent
-from trimaran_client.requests import Put
-from trimaran_client.values import PutResult
 from trimaran_testing.sim.plan_types import SHARED_LOG
 from trimaran_testing.sim.script import scripted
 from trimaran_testing.sim.violation import Violation

@@ -3,7 +3,7 @@
 import pytest
 
 from trimaran.api.errors import ApiError
-from trimaran_client.requests import Delete, Put, Txn
+from trimaran_client.data.requests import Delete, Put, Txn
 from trimaran_server.upkeep import corruption
 from trimaran_testing.sim.plan_types import SHARED_LOG, Fault
 from trimaran_testing.sim.rpc import Compact

@@ -7,8 +7,8 @@ import trio
 
 from trimaran import errors, recipes
 from trimaran_client import JSON, Client
-from trimaran_client.backend import View
-from trimaran_client.closing import life_of
+from trimaran_client.calls.backend import View
+from trimaran_client.life.closing import life_of
 from trimaran_testing.sim.plan_types import Features
 from trimaran_testing.sim.script import scripted
 

@@ -3,7 +3,7 @@
 import pytest
 
 from tests.system.mutations.inject import Mutation, mutated
-from trimaran_client.requests import Get
+from trimaran_client.data.requests import Get
 from trimaran_testing.sim.plan_types import Features
 from trimaran_testing.sim.rpc import Compact
 from trimaran_testing.sim.script import scripted

@@ -5,7 +5,7 @@ import pytest
 from trimaran.api import messages as pb
 from trimaran.api.errors import ApiError
 from trimaran.api.learner_policy import LearnerMode, LearnerPolicy
-from trimaran_client.requests import Get
+from trimaran_client.data.requests import Get
 from trimaran_testing.sim.links import peer_url
 from trimaran_testing.sim.script import scripted
 

@@ -4,8 +4,8 @@ import pytest
 import trio
 
 from trimaran.api import errors
+from trimaran_client.process.system import SYSTEM
 from trimaran_client.remote.failures import ConnectionLost
-from trimaran_client.system import SYSTEM
 from trimaran_testing.sim.plan_types import Features
 from trimaran_testing.sim.script import scripted
 from trimaran_testing.sim.violation import Violation

@@ -6,7 +6,7 @@ import pytest
 
 from trimaran.api import errors
 from trimaran.api import messages as pb
-from trimaran_client.requests import Get, Put
+from trimaran_client.data.requests import Get, Put
 from trimaran_testing.sim.rpc import Grant, KeepAlive, Revoke, TimeToLive
 from trimaran_testing.sim.script import scripted
 

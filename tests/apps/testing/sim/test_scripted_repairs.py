@@ -4,7 +4,7 @@ import pytest
 
 from trimaran.disk.space import NoSpaceError
 from trimaran.runtime.cluster import repair_policy
-from trimaran_client.requests import Put
+from trimaran_client.data.requests import Put
 from trimaran_server.shared_log.core import SnapshotPace
 from trimaran_testing.sim.plan_types import SHARED_LOG, Features
 from trimaran_testing.sim.script import scripted

@@ -6,7 +6,7 @@ import pytest
 
 from trimaran.api import errors
 from trimaran.api import messages as pb
-from trimaran_client.requests import Delete, Get
+from trimaran_client.data.requests import Delete, Get
 from trimaran_server.upkeep import space_alarm
 from trimaran_testing.sim.plan_types import SHARED_LOG
 from trimaran_testing.sim.script import MILD, scripted

@@ -4,7 +4,7 @@ import pytest
 
 from trimaran.api import errors
 from trimaran.api import messages as pb
-from trimaran_client.requests import Get
+from trimaran_client.data.requests import Get
 from trimaran_testing.sim.links import peer_url
 from trimaran_testing.sim.rpc import Grant, KeepAlive
 from trimaran_testing.sim.script import scripted

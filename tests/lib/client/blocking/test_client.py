@@ -12,7 +12,7 @@ from tests.lib.client.blocking.ends import BlockingEnd
 from tests.lib.client.ends import SOON_S
 from trimaran.api import errors
 from trimaran_client import JSON, Delete, EventKind, Get, Key, Permission, Put, Txn, WatchCompacted, connect_blocking
-from trimaran_client.values import DeleteResult, PutResult, RangePage, TxnResult
+from trimaran_client.data.values import DeleteResult, PutResult, RangePage, TxnResult
 
 
 def test_every_operation_works(threads_end: BlockingEnd) -> None:

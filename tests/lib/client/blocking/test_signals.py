@@ -21,7 +21,7 @@ from tests.lib.client.blocking.signals import Signals
 from tests.lib.client.ends import SOON_S
 from trimaran import recipes
 from trimaran_client.blocking.waiting import may_be_lost
-from trimaran_client.system import SharedSocket
+from trimaran_client.process.system import SharedSocket
 from trimaran_client.threads.crossing import Inbox
 
 pytestmark = pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")

@@ -11,7 +11,7 @@ import pytest
 from tests.lib.client.ends import End
 from tests.lib.client.recipes.several import clients, keys, until_keys
 from trimaran_client import Client, Compare, Op, Put, Txn, TxnResult
-from trimaran_client.backend import View
+from trimaran_client.calls.backend import View
 from trimaran_client.client import Session
 from trimaran_client.recipes.barrier import Barrier, BarrierHeld
 from trimaran_client.recipes.double_barrier import BarrierFull, DoubleBarrier, PlaceLost

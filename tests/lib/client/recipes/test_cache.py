@@ -14,12 +14,12 @@ from tests.lib.client.ends import SOON_S, End
 from tests.lib.client.recipes.several import clients
 from trimaran.api import errors
 from trimaran_client import Backend, Client, Delete, Event, EventKind, Put, WatchBatch, WatchCompacted
-from trimaran_client.backend import View, WatchStream
+from trimaran_client.calls.backend import View, WatchStream
+from trimaran_client.data.requests import Get, Op, WatchFrom
+from trimaran_client.data.values import OpResult
 from trimaran_client.following.prefix_feed import TooLarge
 from trimaran_client.recipes.cache import Cache, ChangesLost, Peek
 from trimaran_client.recipes.catching_up import version_reports_progress_early
-from trimaran_client.requests import Get, Op, WatchFrom
-from trimaran_client.values import OpResult
 
 pytestmark = pytest.mark.anyio
 

@@ -10,7 +10,7 @@ from tests.apps.host.shared.hosts import until
 from trimaran_client.periodic import worker
 from trimaran_client.periodic.record import Record
 from trimaran_client.periodic.schedule import Schedule
-from trimaran_client.system import SYSTEM
+from trimaran_client.process.system import SYSTEM
 
 MIDNIGHT = datetime(2030, 1, 2, tzinfo=UTC)
 

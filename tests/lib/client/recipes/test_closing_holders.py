@@ -13,23 +13,23 @@ from tests.lib.client.ends import SOON_S
 from tests.lib.client.recipes.several import HOLDS
 from trimaran import recipes
 from trimaran_client import ClientClosed
-from trimaran_client import closing as life
 from trimaran_client.blocking import blocks as holding
+from trimaran_client.life import closing
+from trimaran_client.process.system import SYSTEM
 from trimaran_client.queues.delivery import Delivery
-from trimaran_client.system import SYSTEM
 
 pytestmark = pytest.mark.anyio
 
 
 @pytest.fixture(autouse=True)
 def _patient(monkeypatch):
-    monkeypatch.setattr(life, "DRAIN_S", 600.0)
+    monkeypatch.setattr(closing, "DRAIN_S", 600.0)
 
 
 @pytest.fixture
 def _impatient(_patient, monkeypatch):
-    monkeypatch.setattr(life, "DRAIN_S", 0.0)
-    for module in (life, holding):
+    monkeypatch.setattr(closing, "DRAIN_S", 0.0)
+    for module in (closing, holding):
         monkeypatch.setattr(module, "GRACE_S", 0.0)
 
 

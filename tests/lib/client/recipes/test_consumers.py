@@ -15,9 +15,9 @@ from tests.lib.client.ends import SOON_S
 from tests.lib.client.recipes.several import client_of, until_keys
 from trimaran import Put, errors
 from trimaran.client import Client, ClientClosed
-from trimaran_client.backend import View
-from trimaran_client.detached import delaying_close, start_clean_up
-from trimaran_client.forking import Process
+from trimaran_client.calls.backend import View
+from trimaran_client.life.detached import delaying_close, start_clean_up
+from trimaran_client.process.forking import Process
 from trimaran_client.queues.delivery import Delivery
 
 pytestmark = pytest.mark.anyio
@@ -104,7 +104,7 @@ def test_consumers_can_stop_each_other(server):
 
 
 def test_jobs_keep_their_order_while_the_clock_is_frozen(server, monkeypatch):
-    monkeypatch.setattr("trimaran_client.system.SYSTEM.unix_time_ns", lambda: 10**18)
+    monkeypatch.setattr("trimaran_client.process.system.SYSTEM.unix_time_ns", lambda: 10**18)
     ids = [server.work_queue("frozen").enqueue(b"") for _ in range(20)]
     assert ids == sorted(ids)
 
@@ -248,7 +248,7 @@ async def test_close_does_not_wait_forever_for_a_claim(server, monkeypatch):
 
     is_claiming, has_raised = anyio.Event(), anyio.Event()
     monkeypatch.setattr(Delivery, "_claim", hanging_claim)
-    monkeypatch.setattr("trimaran_client.detached.CLEAN_UP_S", 0.05)
+    monkeypatch.setattr("trimaran_client.life.detached.CLEAN_UP_S", 0.05)
     async with anyio.create_task_group() as tasks, trimaran.connect(server.client_urls) as client:
         tasks.start_soon(take)
         await is_claiming.wait()
@@ -287,9 +287,9 @@ async def test_closing_does_not_wait_for_the_closers_own_block(server):
 
 
 PROGRAM = """
-import asyncio, os, signal, sys, threading, time, trimaran, trimaran_client.in_progress, warnings
+import asyncio, os, signal, sys, threading, time, trimaran, trimaran_client.life.in_progress, warnings
 warnings.simplefilter("ignore", ResourceWarning)
-trimaran_client.in_progress.GRACE_S = 600
+trimaran_client.life.in_progress.GRACE_S = 600
 queue = trimaran.connect_blocking(sys.argv[1]).work_queue("q", stop_timeout_s=600)
 began = threading.Event()
 
@@ -299,7 +299,7 @@ def until(condition):
         time.sleep(0.01)
 
 def work(_job):
-    until(lambda: trimaran_client.in_progress.in_progress().is_exiting or not threading.main_thread().is_alive())
+    until(lambda: trimaran_client.life.in_progress.in_progress().is_exiting or not threading.main_thread().is_alive())
 
 async def work_in_pool(job):
     work(job)
@@ -349,7 +349,7 @@ def terminate(_job):
     child = os.fork() or os._exit(callable(signal.getsignal(signal.SIGTERM)))
     print(os.waitpid(child, 0)[1])
     os.kill(os.getpid(), signal.SIGTERM)
-    until(lambda: trimaran_client.closing.CURRENT_WORKER.get()._is_stopping)
+    until(lambda: trimaran_client.life.closing.CURRENT_WORKER.get()._is_stopping)
 
 async def main():
     async with trimaran.connect(sys.argv[1]) as client:
@@ -369,7 +369,7 @@ def test_job_during_a_slow_exit_hook_is_done_or_given_back_uncounted(server, tmp
     program = f"""{PROGRAM}
 import atexit, logging
 logging.disable()
-trimaran_client.in_progress.GRACE_S = 0
+trimaran_client.life.in_progress.GRACE_S = 0
 consumer = queue.consume({function})
 
 @atexit.register

@@ -9,8 +9,9 @@ import pytest
 import trimaran
 from tests.lib.client.recipes.several import client_of
 from trimaran import errors, recipes
-from trimaran_client import Client, lease_expiry
-from trimaran_client.backend import View
+from trimaran_client import Client
+from trimaran_client.calls.backend import View
+from trimaran_client.leases import lease_expiry
 
 pytestmark = pytest.mark.anyio
 

@@ -13,7 +13,7 @@ from tests.lib.client.recipes.several import clients, keys
 from trimaran import Put, errors
 from trimaran.recipes import DeadLetter, JobLost, QueueEmpty, WorkQueue
 from trimaran_client import Client, RangePage
-from trimaran_client.backend import View
+from trimaran_client.calls.backend import View
 from trimaran_client.queues import delivery
 from trimaran_client.queues.job_keys import RetryPolicy
 
@@ -51,7 +51,7 @@ async def assert_empty(queue):
 def clock(monkeypatch):
     """The consumers' time of day."""
     clock = SimpleNamespace(now=1e9)
-    monkeypatch.setattr("trimaran_client.system.SYSTEM.unix_time", lambda: clock.now)
+    monkeypatch.setattr("trimaran_client.process.system.SYSTEM.unix_time", lambda: clock.now)
     return clock
 
 

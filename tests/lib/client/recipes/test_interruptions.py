@@ -10,8 +10,8 @@ import trimaran
 from tests.lib.client.recipes.several import client_of, until_keys
 from trimaran import errors, recipes
 from trimaran_client import Client, ConnectionLost, NotOpen
-from trimaran_client.backend import View
-from trimaran_client.closing import life_of
+from trimaran_client.calls.backend import View
+from trimaran_client.life.closing import life_of
 
 pytestmark = pytest.mark.anyio
 
@@ -228,7 +228,7 @@ class Gated(View):
 
 @pytest.fixture
 def no_grace(monkeypatch):
-    monkeypatch.setattr("trimaran_client.detached.GRACE_S", 0.01)
+    monkeypatch.setattr("trimaran_client.life.detached.GRACE_S", 0.01)
 
 
 @pytest.mark.usefixtures("no_grace")

@@ -22,11 +22,11 @@ from trimaran.api import errors
 from trimaran.api.errors import ApiError
 from trimaran.client import open_node
 from trimaran_client import Backend, Client, Delete, Get, Key, KeyValue, Put, RangePage, Txn, TxnResult
-from trimaran_client.backend import View, WatchStream
+from trimaran_client.calls.backend import View, WatchStream
+from trimaran_client.data.requests import Compare, Op, WatchFrom
+from trimaran_client.data.values import OpResult, WatchBatch
 from trimaran_client.recipes.leasing_kv import LeasingClient, leasing
 from trimaran_client.recipes.leasing_session import REVOKE
-from trimaran_client.requests import Compare, Op, WatchFrom
-from trimaran_client.values import OpResult, WatchBatch
 from trimaran_testing.sim import linearizability
 from trimaran_testing.sim.history import Recorder
 
@@ -481,7 +481,7 @@ def test_ownership_ends_before_the_lease_does(tmp_path: Path, monkeypatch: pytes
                 clock.rate = 1.0  # a stopping node polls until its threads have ended, so the clock has to run
 
     clock = trio.testing.MockClock(rate=0.0)
-    monkeypatch.setattr("trimaran_client.lease_expiry.now", clock.current_time)
+    monkeypatch.setattr("trimaran_client.leases.lease_expiry.now", clock.current_time)
     trio.run(main, clock=clock)
 
 

@@ -6,8 +6,8 @@ import pytest
 
 from trimaran.api.keyrange import END_OF_KEYS, KeyRange
 from trimaran_client import Delete, KeyValue, Put, PutResult, Txn, TxnResult
+from trimaran_client.data.values import DeleteResult
 from trimaran_client.recipes.leasing_owned import OwnedKeys
-from trimaran_client.values import DeleteResult
 
 KEY = b"k"
 OLD = KeyValue(KEY, b"old", 5, 5, 1)

@@ -11,7 +11,7 @@ from tests.lib.client.recipes.several import HOLDS, client_of
 from trimaran import recipes
 from trimaran_client.blocking.waiting import LOSSES
 from trimaran_client.locks import block, claim
-from trimaran_client.system import SYSTEM
+from trimaran_client.process.system import SYSTEM
 
 pytestmark = pytest.mark.anyio
 

@@ -29,7 +29,7 @@ from trimaran_client import (
     Txn,
     TxnResult,
 )
-from trimaran_client.namespace import Prefix
+from trimaran_client.keys.namespace import Prefix
 
 pytestmark = pytest.mark.anyio
 

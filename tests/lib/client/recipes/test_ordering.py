@@ -10,9 +10,9 @@ from tests.lib.client.ends import End
 from trimaran.api import errors
 from trimaran.api.errors import ApiError
 from trimaran_client import Backend, Client, Get, Key, Put, RangePage, TxnResult
+from trimaran_client.data.requests import Op, Txn, encode_key
+from trimaran_client.data.values import OpResult
 from trimaran_client.recipes.ordering import ROUNDS, OrderingViolation, ordered
-from trimaran_client.requests import Op, Txn, encode_key
-from trimaran_client.values import OpResult
 
 pytestmark = pytest.mark.anyio
 

@@ -12,9 +12,9 @@ import pytest
 from tests.lib.client.ends import SOON_S, End
 from tests.lib.client.recipes.several import client_of, clients, keys
 from trimaran_client import Client
+from trimaran_client.process.system import SYSTEM
 from trimaran_client.queues.priority_queue import PriorityQueue
 from trimaran_client.queues.queue import Queue, QueueBlocked, QueueEmpty
-from trimaran_client.system import SYSTEM
 
 pytestmark = pytest.mark.anyio
 

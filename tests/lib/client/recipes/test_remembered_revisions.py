@@ -10,7 +10,7 @@ from tests.lib.client.recipes.several import client_of, clients
 from trimaran import errors, recipes
 from trimaran.api import messages as pb
 from trimaran_client import Client, Get
-from trimaran_client.backend import View
+from trimaran_client.calls.backend import View
 
 pytestmark = pytest.mark.anyio
 

@@ -5,9 +5,9 @@ import pytest
 from tests.lib.client.recipes.several import client_of, keys, until_keys
 from trimaran import errors, recipes
 from trimaran_client import Client
-from trimaran_client.backend import View
-from trimaran_client.closing import life_of
+from trimaran_client.calls.backend import View
 from trimaran_client.following.prefix_feed import PrefixFeed
+from trimaran_client.life.closing import life_of
 
 pytestmark = pytest.mark.anyio
 

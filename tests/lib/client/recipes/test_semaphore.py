@@ -95,7 +95,7 @@ async def test_permit_of_a_dead_holder_goes_to_the_next_waiter(end):
 
 
 async def test_session_holds_several_permits_while_the_clock_stands_still(end, monkeypatch):
-    monkeypatch.setattr("trimaran_client.system.SYSTEM.unix_time_ns", lambda: 1)
+    monkeypatch.setattr("trimaran_client.process.system.SYSTEM.unix_time_ns", lambda: 1)
     name = end.key("s")
     async with clients(end, 1) as [client], client.session() as session:
         async with session.semaphore(name, 3), session.semaphore(name, 3), client.semaphore(name, 3):

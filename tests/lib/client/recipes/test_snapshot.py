@@ -25,7 +25,7 @@ from trimaran.client import open_node
 from trimaran.disk import fsync
 from trimaran.recipes import RestoreError, restore_snapshot, snapshot_status
 from trimaran_client import Client
-from trimaran_client.backend import CallOptions, ResponseStream
+from trimaran_client.calls.backend import CallOptions, ResponseStream
 from trimaran_client.recipes import SnapshotIncomplete, SnapshotProgress, save_snapshot
 from trimaran_client.recipes import snapshot as recipe
 from trimaran_support.key_report import STATUS_PATH, KeyReport

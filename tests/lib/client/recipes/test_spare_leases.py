@@ -14,10 +14,10 @@ from tests.lib.client.ends import SOON_S
 from tests.lib.client.recipes.several import client_of, until_keys
 from trimaran import errors
 from trimaran_client import Client
-from trimaran_client.backend import CALL_METADATA, View
+from trimaran_client.calls.backend import CALL_METADATA, View
+from trimaran_client.data.requests import reads_only
 from trimaran_client.locks import spare_leases
 from trimaran_client.queues import delivery, idle_line
-from trimaran_client.requests import reads_only
 
 pytestmark = pytest.mark.anyio
 
@@ -81,7 +81,7 @@ async def test_lock_takes_two_writes_and_a_job_four(end, use, expected):
 @both
 async def test_use_of_a_spare_lease_starts_no_task(end, monkeypatch, use):
     monkeypatch.setattr("trimaran_client.locks.block.UNWATCHED_S", 600)
-    monkeypatch.setattr("trimaran_client.detached.GRACE_S", 600)
+    monkeypatch.setattr("trimaran_client.life.detached.GRACE_S", 600)
     async with client_of(end) as client:
         first = await lease_of(use, client)
         with monkeypatch.context() as patch:

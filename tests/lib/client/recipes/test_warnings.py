@@ -8,8 +8,8 @@ from tests.apps.host.shared.hosts import until
 from tests.lib.client.ends import SOON_S
 from tests.lib.client.recipes.several import HOLDS, client_of
 from trimaran import recipes
-from trimaran_client import closing as life
-from trimaran_client.system import SYSTEM
+from trimaran_client.life import closing
+from trimaran_client.process.system import SYSTEM
 
 pytestmark = pytest.mark.anyio
 
@@ -96,7 +96,7 @@ async def test_timeout_names_an_ordinary_key_without_its_value(end, logged):
 
 
 def test_hung_run_is_logged_after_its_period_and_at_closing(logged, monkeypatch):
-    monkeypatch.setattr(life, "DRAIN_S", 0.1)
+    monkeypatch.setattr(closing, "DRAIN_S", 0.1)
     with trimaran.open_node_blocking(storage="memory") as node:
         node.periodic("job", 0.01, lambda run: until(lambda: run.lost))
         until(logged)

@@ -10,8 +10,8 @@ from tests.lib.client.recipes.several import clients, keys
 from trimaran import Put, errors
 from trimaran.recipes import JobLost, QueueEmpty, WorkQueue
 from trimaran_client import Client, ConnectionLost, NotOpen
-from trimaran_client.backend import View
-from trimaran_client.requests import Delete, Txn
+from trimaran_client.calls.backend import View
+from trimaran_client.data.requests import Delete, Txn
 
 pytestmark = pytest.mark.anyio
 

@@ -13,13 +13,13 @@ from typing import Any, Final, TypeVar
 import anyio
 
 from trimaran.api.errors import ApiError, Stopped
-from trimaran_client.codec import JSON
-from trimaran_client.outage import is_outage
+from trimaran_client.calls.outage import is_outage
+from trimaran_client.codecs.codec import JSON
+from trimaran_client.data.requests import Delete, Put
+from trimaran_client.data.values import WatchCompacted
 from trimaran_client.recipes.cache import Cache
 from trimaran_client.recipes.mirror import Copy
 from trimaran_client.recipes.naming import Endpoint, EndpointManager
-from trimaran_client.requests import Delete, Put
-from trimaran_client.values import WatchCompacted
 from trimaran_testing.sim.programs.program import Program
 from trimaran_testing.sim.programs.tasks import open_task_group, within
 from trimaran_testing.sim.programs.truth import Contents, Truth, is_slice, value_of, values_of

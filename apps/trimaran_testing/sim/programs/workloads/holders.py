@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
-from trimaran_client.requests import Compare, Put
+from trimaran_client.data.requests import Compare, Put
 from trimaran_testing.sim.programs.program import Program
 
 ONE_HOLDER: Final = "one holder"

@@ -8,12 +8,12 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from trimaran.api.errors import ApiError
-from trimaran_client.closing import life_of
+from trimaran_client.data.requests import Put
+from trimaran_client.life.closing import life_of
 from trimaran_client.queues.job import Job
 from trimaran_client.queues.priority_queue import PriorityQueue
 from trimaran_client.queues.queue import Queue, QueueEmpty
 from trimaran_client.queues.work_queue import WorkQueue
-from trimaran_client.requests import Put
 from trimaran_testing.sim.loop import SECOND_US
 from trimaran_testing.sim.programs.plan import has_wrong_clock
 from trimaran_testing.sim.programs.program import Program

@@ -7,9 +7,9 @@ from functools import partial
 from typing import Final
 
 from trimaran_client.client import Client
+from trimaran_client.data.requests import Get, Key, Put
 from trimaran_client.recipes.leasing_kv import leasing
 from trimaran_client.recipes.ordering import ordered
-from trimaran_client.requests import Get, Key, Put
 from trimaran_testing.sim.programs.program import Program
 from trimaran_testing.sim.programs.tasks import within
 from trimaran_testing.sim.programs.workloads import followers

@@ -9,7 +9,7 @@ from typing import Final
 from trimaran.api import messages as pb
 from trimaran.api.errors import DeadlineExceeded
 from trimaran_client.client import Client, Session
-from trimaran_client.requests import Key
+from trimaran_client.data.requests import Key
 from trimaran_testing.sim.programs.program import RECOVERY_US, Program
 from trimaran_testing.sim.programs.workloads.holders import Holder, holding, work
 from trimaran_testing.sim.programs.workloads.locks import observe_with

@@ -1,0 +1,9 @@
+"""What the client needs from its process: clocks, sockets, forks, file locks and logging.
+
+without_loop.py        runs a coroutine on the calling thread
+system.py              clocks, randomness and sockets
+file_locks.py          locks that show which processes are alive
+forking.py             which process owns an object
+django_connections.py  Django's database connections and transactions
+log_relay.py           the loggers, whose handlers stay out of the client's thread
+"""
