@@ -21,9 +21,21 @@ The same code works with a cluster of servers, which speak etcd's v3 API. `impor
 quick, because the names here are imported on first use.
 """
 
+import sys as _sys
+from importlib import import_module as _import_module
 from typing import Any as _Any
 
 from trimaran.lazy import lazy as _lazy
+
+# Only one interpreter of a process can load the compiled modules. In any other, they fail with an unrelated error.
+if getattr(_sys.modules.get("mod_wsgi"), "application_group", ""):
+    try:
+        _import_module("trimaran.api.services")
+    except Exception as error:
+        raise ImportError(
+            "trimaran cannot be loaded in this interpreter, probably because another one in the process has loaded it: "
+            "add `WSGIApplicationGroup %{GLOBAL}` to Apache's configuration"
+        ) from error
 
 _get, _dir, _names = _lazy("trimaran")
 __all__ = [*_names, "__version__"]

@@ -76,7 +76,10 @@ class _Cancellation:
     def _resend_if_dropped(self, check_s: float, was_missing: bool) -> None:
         """Looks twice, because no coroutine holds the error while it passes from one task to another."""
         held = (each for task in asyncio.all_tasks() if task.cancelling() for each in _held_by(task))
-        own = filter(_is_cancellation, _held_by(self.task))
+        own = list(filter(_is_cancellation, _held_by(self.task)))
+        # If a child of a TaskGroup fails while it is cancelled, the group's errors take the place of the cancellation.
+        # A group that is only in a variable shows no clean-up, and must not let the block run on.
+        own += [each for each in _held_by(self.task, only_handled=True) if isinstance(each, BaseExceptionGroup)]
         is_missing = all(each in self._held_before for each in own) and not any(map(self._has_caused, held))
         if is_missing and was_missing:
             self.count_before = None
@@ -88,6 +91,15 @@ class _Cancellation:
         return any(
             each and _is_cancellation(each) and each.args == (self._message,) for each in (error, error.__context__)
         )
+
+    def interrupted_group(self, error: BaseException) -> BaseException | None:
+        """The errors of a TaskGroup that this has cancelled. Since Python 3.13, the group then cancels its task again."""
+        group = error.__context__
+        if error.args == (self._message,):  # this cancellation itself has met a group that the body was handling
+            return None
+        if not isinstance(group, BaseExceptionGroup) or group in self._held_before:
+            return None
+        return group
 
     def withdraw(self, block: object, count_on_entry: int, error: BaseException | None) -> bool:
         """The block ends with `error`. Returns whether only this cancellation has interrupted it, and ends here."""
@@ -109,17 +121,21 @@ def _is_cancellation(error: BaseException) -> bool:
     return isinstance(error, asyncio.CancelledError)
 
 
-def _held_by(task: asyncio.Task[Any]) -> Iterator[BaseException]:
-    """The errors for which its coroutines are suspended in `except` or `finally` clauses, and any in their variables.
+def _held_by(task: asyncio.Task[Any], *, only_handled: bool = False) -> Iterator[BaseException]:
+    """The errors for which its coroutines are suspended in `except` or `finally` clauses, and by default any in their variables.
 
     The next error's `__context__` would not tell: each `except` clause that awaits a coroutine replaces it.
     """
     coroutines: list[object] = [task.get_coro()]
-    for each in (each for coroutine in coroutines for each in gc.get_referents(coroutine)):
-        if issubclass(type(each), BaseException):
-            yield each
-        elif issubclass(type(each), Coroutine | Generator | AsyncGenerator) and each not in coroutines:
-            coroutines.append(each)
+    for coroutine in coroutines:  # the list grows by those that each one awaits
+        referents = gc.get_referents(coroutine)
+        for each in referents:
+            if issubclass(type(each), BaseException):
+                is_handled = each is referents[-1]  # CPython lists a coroutine's current error last
+                if is_handled or not only_handled:
+                    yield each
+            elif issubclass(type(each), Coroutine | Generator | AsyncGenerator) and each not in coroutines:
+                coroutines.append(each)
 
 
 @contextmanager
@@ -140,6 +156,10 @@ def cancellable_once(on_cancelled: Callable[[], None]) -> Iterator[Callable[[], 
         ends_here = shared.withdraw(block, count, error)
         if not (ends_here and isinstance(error, asyncio.CancelledError)):
             raise
+        group = shared.interrupted_group(error)
+        if group is not None:
+            group.add_note("cancel_on_loss has cancelled this TaskGroup")
+            raise group from None
         on_cancelled()
     else:
         if shared.withdraw(block, count, None):  # the body has caught the cancellation

@@ -1,8 +1,8 @@
 """Implements the `timeout_s` of a recipe that waits for other clients, and words its TimeoutError.
 
 The timeout limits only the waiting, so the first attempt is always made, and 0 means "try once". The call's requests, including
-its clean-up, have a deadline that is a grace period later (../life/timeouts.py). For example, `lock("a", timeout_s=5)` stops waiting
-after 5 s, and then still has time to delete its key, and to read the holder's label for the message.
+its clean-up, have a deadline that is a grace period later (../life/timeouts.py). For example, `lock("a", timeout_s=5)` stops
+waiting after 5 s, and then still has time to delete its key, and to read the holder's label for the message.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """A session keeps a lease alive during a block, and tells the locks and leaderships on that lease when it is lost.
 
-For example, a program holds two locks in one session, and is then cut off for longer than the TTL. ../leases/leasing.py reports that
-the lease has run out, and this module marks both claims (inner_claim.py) as lost, which cancels their `cancel_on_loss` blocks.
+For example, a program holds two locks in one session, and is then cut off for longer than the TTL. ../leases/leasing.py reports
+that the lease has run out. This module marks both claims (inner_claim.py) as lost, which cancels their `cancel_on_loss` blocks.
 
 It owns the tasks that watch the lease and the claims' keys, which end with the block. leftovers.py deletes the keys that no
 claim wants. Programs hold a `Session` (session.py), which wraps this.

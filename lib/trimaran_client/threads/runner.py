@@ -30,6 +30,7 @@ from trimaran_client.life.timeouts import CLEAN_UP_S
 from trimaran_client.process.forking import ForkedClient
 from trimaran_client.process.log_relay import LOG, LogRelay
 from trimaran_client.threads.crossing import Inbox, Outcome, PortalCall
+from trimaran_support.trio_thread import run_trio
 
 C = TypeVar("C")
 T = TypeVar("T")
@@ -181,7 +182,7 @@ class Runner(Generic[C]):
         RUNNING.add(self)
         try:
             with LogRelay(f"{self._thread.name}-logging"):
-                trio.run(self._main, clock=_RealClock())
+                run_trio(self._main, _RealClock())
         except BaseException as error:
             self._finish(error)
         else:

@@ -14,8 +14,6 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
-import trio
-
 from trimaran.hooks.loader import Plugins
 from trimaran.hooks.storage import StateSnapshot, StateStore, StorageOptions
 from trimaran.mvcc.revision import Revision
@@ -33,6 +31,7 @@ from trimaran_backup.urls import open_destination
 from trimaran_cipher.keyring import Keyring
 from trimaran_encrypted import Encryption
 from trimaran_support.temporary import temporary_folder
+from trimaran_support.trio_thread import run_trio
 from trimaran_tools import Pairs, ReadState, Restored, StateSource, StoredKeys, member_count, restore_state
 
 
@@ -80,7 +79,7 @@ def restore_archive(
             results.append(found)
             yield lambda: _parts(snapshots.enter_context(closing(found.state.snapshot())))
 
-    restored = trio.run(
+    restored = run_trio(
         partial(restore_state, cluster_id=cluster_id), StateSource(url, opened), config, bump_revision, plugins
     )
     return RestoredPoint(restored, results[0].point, results[0].problems)

@@ -12,7 +12,6 @@ from tests.lib.client.blocking.signals import Signals
 from tests.lib.client.ends import SOON_S
 from trimaran import errors, recipes
 from trimaran.client import ClientClosed
-from trimaran_client.life import closing
 from trimaran_client.locks import block, spare_leases
 
 pytestmark = pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
@@ -123,7 +122,7 @@ def test_error_from_a_signal_handler_is_not_taken_for_that_of_the_request(client
 
 
 def test_closing_keeps_an_unwatched_lock_of_another_thread(server, monkeypatch):
-    monkeypatch.setattr(closing, "DRAIN_S", 0.0)
+    monkeypatch.setattr("trimaran_client.life.closing.DRAIN_S", 0.0)
     with trimaran.connect_blocking(server.client_urls) as client:
         spare_lease(client)
         with lock(client) as held:

@@ -23,12 +23,12 @@ pytestmark = pytest.mark.anyio
 
 @pytest.fixture(autouse=True)
 def _patient(monkeypatch):
-    monkeypatch.setattr(closing, "DRAIN_S", 600.0)
+    monkeypatch.setattr("trimaran_client.life.closing.DRAIN_S", 600.0)
 
 
 @pytest.fixture
 def _impatient(_patient, monkeypatch):
-    monkeypatch.setattr(closing, "DRAIN_S", 0.0)
+    monkeypatch.setattr("trimaran_client.life.closing.DRAIN_S", 0.0)
     for module in (closing, holding):
         monkeypatch.setattr(module, "GRACE_S", 0.0)
 

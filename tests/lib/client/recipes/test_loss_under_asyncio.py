@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import sys
 from contextlib import nullcontext, suppress
 from functools import wraps
 
@@ -330,3 +331,53 @@ async def test_cancel_scopes_around_the_block_and_its_own_still_work():
         await lose_inside(Loss(LockLost))
     await turns()
     assert (own.cancelled_caught, around.cancelled_caught, asyncio.current_task().cancelling()) == (True, True, 0)
+
+
+async def task_group_whose_child_fails_when_cancelled(loss):
+    async def child():
+        try:
+            loss.report("lost")
+            await asyncio.Event().wait()
+        finally:
+            raise ValueError("the last rows were not written")
+
+    async with asyncio.TaskGroup() as group:
+        group.create_task(child())
+
+
+@in_asyncio
+async def test_errors_of_a_cancelled_task_group_are_raised_after_the_clean_up_around_it():
+    loss, cleaned = Loss(LockLost), []
+    with pytest.raises(ExceptionGroup) as raised, loss.cancelling():  # noqa: PT012
+        try:
+            await task_group_whose_child_fails_when_cancelled(loss)
+        finally:
+            await turns(100)
+            cleaned.append(True)
+    assert raised.group_contains(ValueError, match="the last rows")
+    assert cleaned or sys.version_info >= (3, 13)  # since then, the TaskGroup itself cancels the clean-up
+
+
+@in_asyncio
+async def test_body_that_keeps_those_errors_in_a_variable_is_cancelled_again():
+    loss = Loss(LockLost)
+    with pytest.raises(LockLost), loss.cancelling():  # noqa: PT012
+        try:
+            await task_group_whose_child_fails_when_cancelled(loss)
+        except ExceptionGroup as errors:
+            _kept = errors
+        await asyncio.Event().wait()
+
+
+@in_asyncio
+async def test_loss_is_raised_if_it_interrupts_a_child_that_handles_an_unrelated_group():
+    async def child():
+        try:
+            raise ExceptionGroup("earlier", [ValueError()])
+        except ExceptionGroup:
+            loss.report("lost")
+            await asyncio.Event().wait()
+
+    loss = Loss(LockLost)
+    with pytest.raises(LockLost), loss.cancelling():
+        await asyncio.create_task(child())

@@ -23,7 +23,6 @@ from tests.lib.client.recipes.several import client_of
 from trimaran import Put, errors
 from trimaran_client import Client
 from trimaran_client.calls.backend import View
-from trimaran_client.life import closing
 from trimaran_client.periodic import worker
 from trimaran_client.periodic.schedule import Schedule
 from trimaran_client.process.system import SYSTEM
@@ -382,7 +381,7 @@ async def test_closing_cancels_an_async_run_that_takes_too_long(end, monkeypatch
                 events.append((await job.last_run()).state)
 
     events = []
-    monkeypatch.setattr(closing, "DRAIN_S", 0)
+    monkeypatch.setattr("trimaran_client.life.closing.DRAIN_S", 0)
     async with client_of(end) as client:
         job = client.periodic("job", HOUR, lambda: work())
         await soon(lambda: events)
@@ -391,7 +390,7 @@ async def test_closing_cancels_an_async_run_that_takes_too_long(end, monkeypatch
 
 def test_closing_lets_a_run_finish_with_a_working_client(end, monkeypatch):
     results = queue.Queue()
-    monkeypatch.setattr(closing, "DRAIN_S", SOON_S)
+    monkeypatch.setattr("trimaran_client.life.closing.DRAIN_S", SOON_S)
     with BlockingEnd.open(end) as opened:
         client = opened.client
 
@@ -408,7 +407,7 @@ def test_closing_lets_a_run_finish_with_a_working_client(end, monkeypatch):
 
 def test_closing_keeps_the_lock_until_a_thread_has_ended(trimaran_url, tmp_path, monkeypatch):
     runs, finish = [], threading.Event()
-    monkeypatch.setattr(closing, "DRAIN_S", 0)
+    monkeypatch.setattr("trimaran_client.life.closing.DRAIN_S", 0)
     with trimaran.connect_blocking(trimaran_url) as client, trimaran.connect_blocking(trimaran_url) as other:
         client.periodic(str(tmp_path), HOUR, lambda run: (runs.append(run), finish.wait(SOON_S)))
         until(lambda: runs)

@@ -86,7 +86,7 @@ async def test_use_of_a_spare_lease_starts_no_task(end, monkeypatch, use):
         first = await lease_of(use, client)
         with monkeypatch.context() as patch:
             for module in ("tasks", "detached"):
-                patch.setattr(f"trimaran_client.{module}.spawn", None)
+                patch.setattr(f"trimaran_client.life.{module}.spawn", None)
             assert await lease_of(use, client) == first
 
 

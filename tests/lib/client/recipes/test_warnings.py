@@ -8,7 +8,6 @@ from tests.apps.host.shared.hosts import until
 from tests.lib.client.ends import SOON_S
 from tests.lib.client.recipes.several import HOLDS, client_of
 from trimaran import recipes
-from trimaran_client.life import closing
 from trimaran_client.process.system import SYSTEM
 
 pytestmark = pytest.mark.anyio
@@ -96,7 +95,7 @@ async def test_timeout_names_an_ordinary_key_without_its_value(end, logged):
 
 
 def test_hung_run_is_logged_after_its_period_and_at_closing(logged, monkeypatch):
-    monkeypatch.setattr(closing, "DRAIN_S", 0.1)
+    monkeypatch.setattr("trimaran_client.life.closing.DRAIN_S", 0.1)
     with trimaran.open_node_blocking(storage="memory") as node:
         node.periodic("job", 0.01, lambda run: until(lambda: run.lost))
         until(logged)
