@@ -80,7 +80,7 @@ def restore_archive(
             yield lambda: _parts(snapshots.enter_context(closing(found.state.snapshot())))
 
     restored = run_trio(
-        partial(restore_state, cluster_id=cluster_id), StateSource(url, opened), config, bump_revision, plugins
+        partial(restore_state, StateSource(url, opened), config, bump_revision, plugins, cluster_id=cluster_id)
     )
     return RestoredPoint(restored, results[0].point, results[0].problems)
 
