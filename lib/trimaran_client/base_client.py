@@ -75,7 +75,7 @@ class BaseClient(Named):
         self._counters: Counters | None = None
         self._expiring = ExpiringPuts(backend)
         #: Set on a client that was opened with `await` (opening.py).
-        self.closing: Callable[[], Awaitable[None]] | None = None
+        self._closing: Callable[[], Awaitable[None]] | None = None
 
     def _shown_name(self) -> str | bytes | None:
         """The prefix, if this is a namespace."""
@@ -83,12 +83,12 @@ class BaseClient(Named):
 
     async def aclose(self) -> None:
         """Close a client that was opened with `await`. `async with` closes its client at the end of the block."""
-        if self.closing is None:
+        if self._closing is None:
             raise RuntimeError(
                 "aclose() is not supported here: this client closes with its `async with` block or its parent client"
             )
         lives_of(self.backend).begin_closing(task_identity())
-        await self.closing()
+        await self._closing()
 
     @property
     def cluster(self) -> Cluster:
@@ -699,3 +699,8 @@ def _key_or_prefix(key: KeyLike, prefix: bool) -> KeyRange:
     if not prefix and not encode_key(key):
         raise EmptyKey
     return prefix_bounds(key) if prefix else KeyRange(encode_key(key))
+
+
+def close_with(client: BaseClient, close: Callable[[], Awaitable[None]]) -> None:
+    """Give `aclose` its function, for a client that was opened with `await`."""
+    client._closing = close

@@ -157,9 +157,9 @@ class Client(SessionClient):
         ...     print("two exports are running")
         two exports are running
 
-        With an async store, use `async with`. All users of a name must pass the same limit. `ttl_s`,
-        `timeout_s` and the attributes of the block's value are those of `lock`. Entering raises
-        TimeoutError after `timeout_s`.
+        With an async store, use `async with`. All users of a name must pass the same limit. `ttl_s` and
+        `timeout_s` are as for `lock`. The block's value has a lock's `held`, `fencing_token`, `key`, `lost`,
+        `check`, `wait_lost` and `cancel_on_loss`. Entering raises TimeoutError after `timeout_s`.
         """
         return Permit(self.backend, Session(self, ttl_s=ttl_s), name, limit, timeout_s)
 

@@ -14,6 +14,7 @@ from typing import Any, Final, Generic, NoReturn, TypeVar
 
 import anyio
 
+from trimaran_client.base_client import close_with
 from trimaran_client.client import Client
 from trimaran_client.life.tasks import spawn, wait_uninterrupted
 
@@ -75,7 +76,7 @@ async def _open(opening: Opening[C]) -> C:
     if kept.error is not None:
         raise kept.error
     client = kept.client
-    client.closing = kept.close
+    close_with(client, kept.close)
     return client
 
 

@@ -21,6 +21,7 @@ from trimaran_cli.ctl.exits import EXIT_LOCK_LOST, Failed
 from trimaran_cli.ctl.lock_job import NEEDS_TERMINAL, Job
 from trimaran_cli.interrupts import ending_signals, heeded
 from trimaran_client.leases import lease_expiry
+from trimaran_client.leases.leasing import expiry_of
 from trimaran_client.locks.mutex import Mutex
 from trimaran_client.locks.session import inner_session
 
@@ -100,7 +101,7 @@ class _Supervisor:
         return self._mutex.lost or self._left_s() <= self._grace_s or self._watchdog.poll() == 0
 
     def _left_s(self) -> float:
-        return inner_session(self._mutex.session).lease.ends_at - lease_expiry.now() - _TICK_S
+        return expiry_of(inner_session(self._mutex.session).lease) - lease_expiry.now() - _TICK_S
 
     def _feed_watchdog(self) -> None:
         assert self._watchdog.stdin is not None

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from functools import partial
 from typing import Any
 
 from trimaran_client.blocking.adapters import Adapter, Forwarded, IteratorAdapter
 from trimaran_client.blocking.pulling import PullSeveral
 from trimaran_client.threads.portal import Portal
-from trimaran_client.undo.history import Change, History
+from trimaran_client.undo.history import Change, History, arrived_changes
 from trimaran_client.undo.revert import Revert, RevertPreview
 from trimaran_client.undo.steps import RevertStep
 from trimaran_client.undo.writer import RevertResult
@@ -17,7 +18,7 @@ from trimaran_client.undo.writer import RevertResult
 class BlockingHistory(IteratorAdapter[Change], Adapter[History]):
     def __init__(self, portal: Portal[Any], inner: History) -> None:
         super().__init__(portal, inner)
-        self._items = PullSeveral(portal, inner.next_page)
+        self._items = PullSeveral(portal, partial(arrived_changes, inner))
 
     first_revision = Forwarded[int]()
     last_revision = Forwarded[int]()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from datetime import timedelta
+from functools import partial
 from typing import Any
 
 from trimaran_client.blocking.acquisitions import releasing
@@ -17,8 +18,8 @@ from trimaran_client.blocking.adapters import (
     on_thread,
 )
 from trimaran_client.blocking.pulling import Pull, PullEvents, PullSeveral
-from trimaran_client.calls.scanning import Scan
-from trimaran_client.calls.watching import Batches, Watch
+from trimaran_client.calls.scanning import Scan, rest_of_page
+from trimaran_client.calls.watching import Batches, Watch, next_steps
 from trimaran_client.data.durations import seconds
 from trimaran_client.data.values import Event, KeyValue, WatchBatch
 from trimaran_client.leases.leasing import HeldLease
@@ -28,7 +29,7 @@ from trimaran_client.threads.portal import Portal
 class BlockingScan(IteratorAdapter[KeyValue], Adapter[Scan]):
     def __init__(self, portal: Portal[Any], inner: Scan) -> None:
         super().__init__(portal, inner)
-        self._items = PullSeveral(portal, inner.next_page)
+        self._items = PullSeveral(portal, partial(rest_of_page, inner))
 
     revision = Forwarded[int]()
 
@@ -42,7 +43,7 @@ class BlockingWatch(IteratorAdapter[Event], Adapter[Watch]):
 
     def __init__(self, portal: Portal[Any], inner: Watch) -> None:
         super().__init__(portal, inner)
-        self._events = PullEvents(portal, inner.next_steps, inner.next_revision)
+        self._events = PullEvents(portal, partial(next_steps, inner), inner.next_revision)
         self._items = self._events
         self._batches = Pull(portal, inner.next_batch)
         self._reads_events = False

@@ -96,12 +96,6 @@ class Scan:
             raise StopAsyncIteration
         return self._page.popleft()
 
-    async def next_page(self) -> list[KeyValue]:
-        """The rest of the current page, or the whole next page. Raises StopAsyncIteration at the end."""
-        page = [await self.__anext__(), *self._page]
-        self._page.clear()
-        return page
-
     async def _read(self) -> None:
         page = await self._reader.read(Get(self._start, self._end, revision=self.revision))
         check_same_store(self)
@@ -138,3 +132,10 @@ def check_same_store(scan: Scan) -> None:
     """Raises StoreReplaced if its earlier pages came from another store."""
     if scan._generation not in (None, scan._backend.generation):
         raise StoreReplaced(0)
+
+
+async def rest_of_page(scan: Scan) -> list[KeyValue]:
+    """The rest of the current page, or the whole next page. Raises StopAsyncIteration at the end."""
+    page = [await anext(scan), *scan._page]
+    scan._page.clear()
+    return page

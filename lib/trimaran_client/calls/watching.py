@@ -68,7 +68,7 @@ class Watch(Named):
     async def __anext__(self) -> Event:
         self._lifetime.check_owner()
         while True:
-            self._left = self._left or (await self.next_steps())[::-1]
+            self._left = self._left or (await next_steps(self))[::-1]
             event, self.next_revision = self._left.pop()
             if event is not None:
                 return event
@@ -81,14 +81,6 @@ class Watch(Named):
         batch = await self._entered().receive()
         self.next_revision = max(self.next_revision, batch.revision + 1)
         return batch
-
-    async def next_steps(self) -> list[tuple[Event | None, int]]:
-        """The next batch's events, each with the `next_revision` after it; [(None, next_revision)] if it has none."""
-        batch = await self.next_batch()
-        if not batch.events:
-            return [(None, self.next_revision)]
-        after = [event.revision for event in batch.events[1:]]
-        return list(zip(batch.events, [*after, self.next_revision], strict=True))
 
     async def request_progress(self) -> None:
         """Ask for a batch without events, which arrives when all events up to its revision are delivered."""
@@ -122,3 +114,12 @@ class Batches:
 
     async def __anext__(self) -> WatchBatch:
         return await self._watch.next_batch()
+
+
+async def next_steps(watch: Watch) -> list[tuple[Event | None, int]]:
+    """The next batch's events, each with the `next_revision` after it; [(None, next_revision)] if it has none."""
+    batch = await watch.next_batch()
+    if not batch.events:
+        return [(None, watch.next_revision)]
+    after = [event.revision for event in batch.events[1:]]
+    return list(zip(batch.events, [*after, watch.next_revision], strict=True))

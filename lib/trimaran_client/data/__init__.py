@@ -1,7 +1,7 @@
 """The types of arguments and results, and their encoding. Nothing here does I/O.
 
 values.py              the results of calls
-requests.py            operations and comparisons
+requests.py            operations and comparisons, and text keys as bytes
 values_auth.py         permissions, and the auth status
 values_cluster.py      members
 values_maintenance.py  alarms, statuses and hashes

@@ -107,11 +107,6 @@ class HeldLease(Named):
     def lost(self) -> bool:
         return self._was_lost if self._lifetime.is_closed else self._held().lost
 
-    @property
-    def ends_at(self) -> float:
-        """When it is lost without another renewal, by `lease_expiry.now`."""
-        return self._held().ends_at
-
     async def wait_lost(self) -> None:
         """Return once the lease is lost."""
         if not self.lost:
@@ -199,3 +194,8 @@ class HeldLease(Named):
 def is_own(lease: HeldLease) -> bool:
     """Whether it may be revoked as soon as this process has ended."""
     return lease._revoke and not lease._may_be_reused
+
+
+def expiry_of(lease: HeldLease) -> float:
+    """When it is lost without another renewal, by `lease_expiry.now`."""
+    return lease._held().ends_at

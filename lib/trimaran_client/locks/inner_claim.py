@@ -24,7 +24,7 @@ from trimaran_client.calls.backend import Backend
 from trimaran_client.data.requests import Compare, Delete, Get, Key, Op, SortBy, Txn
 from trimaran_client.data.values import KeyValue, TxnResult
 from trimaran_client.leases import lease_expiry
-from trimaran_client.leases.leasing import LeaseLost, is_own
+from trimaran_client.leases.leasing import LeaseLost, expiry_of, is_own
 from trimaran_client.life.closed import ClientClosed
 from trimaran_client.life.detached import clean_up
 from trimaran_client.life.holders import Outlasted
@@ -307,7 +307,7 @@ class InnerClaim:
 
     def keep(self) -> None:
         self._holders.discard(self)
-        self.kept_until = self.session.lease.ends_at
+        self.kept_until = expiry_of(self.session.lease)
         if self.is_leaving:  # its thread has just ended the block
             self._holders.end(self)
         else:

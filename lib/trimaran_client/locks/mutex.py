@@ -179,7 +179,7 @@ class Mutex(Named, Holder):
 
     @property
     def lost(self) -> bool:
-        """Whether it was acquired and then lost. Compares the lease's deadline with the clock."""
+        """Whether it is lost, also by the clock. Read it inside the block: it is false again once the lock is released."""
         claim = self._inner.claim
         return claim is not None and claim.lost
 

@@ -82,7 +82,7 @@ class Cache(Named, Follower):
     """
 
     #: The number of changes so far.
-    counted: int = 0
+    _counted: int = 0
 
     def __init__(
         self,
@@ -305,7 +305,7 @@ class Cache(Named, Follower):
             self._keep(Event(event.kind, event.kv, before))
 
     def _keep(self, event: Event) -> None:
-        self.counted += 1
+        self._counted += 1
         self._history.append(event)
         self._history_bytes += _event_bytes(event)
         while len(self._history) > self._history_max or self._history_bytes > self._size_bytes_max:
@@ -313,16 +313,16 @@ class Cache(Named, Follower):
 
     # -- for CacheChanges
 
-    def change(self, number: int) -> Event:
+    def _change(self, number: int) -> Event:
         """The change with this number, from 0. Raises ChangesLost."""
-        at = number - (self.counted - len(self._history))
+        at = number - (self._counted - len(self._history))
         if at < 0:
             raise ChangesLost(-at)
         return self._history[at]
 
-    async def wait_change(self, number: int) -> None:
+    async def _wait_change(self, number: int) -> None:
         """Wait for the change. Raises the error that ended the cache, but only after all earlier changes were read."""
-        await self._until(lambda: number < self.counted or self._lifetime.is_closed)
+        await self._until(lambda: number < self._counted or self._lifetime.is_closed)
 
 
 def _event_bytes(event: Event) -> int:
@@ -337,17 +337,17 @@ class CacheChanges:
 
     def __init__(self, cache: Cache) -> None:
         self._cache = cache
-        self._next = cache.counted
+        self._next = cache._counted
 
     def __aiter__(self) -> CacheChanges:
         return self
 
     async def __anext__(self) -> Event:
         """Raises ChangesLost."""
-        await self._cache.wait_change(self._next)
-        if self._next == self._cache.counted:  # the cache is closed
+        await self._cache._wait_change(self._next)
+        if self._next == self._cache._counted:  # the cache is closed
             raise StopAsyncIteration
-        event = self._cache.change(self._next)
+        event = self._cache._change(self._next)
         self._next += 1
         return event
 

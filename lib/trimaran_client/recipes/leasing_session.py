@@ -24,7 +24,7 @@ from trimaran_client.data.batching import Batcher
 from trimaran_client.data.requests import Delete, Key, Txn
 from trimaran_client.data.values import EventKind
 from trimaran_client.leases import lease_expiry
-from trimaran_client.leases.leasing import HeldLease
+from trimaran_client.leases.leasing import HeldLease, expiry_of
 from trimaran_client.life.lifetime import Lifetime
 from trimaran_client.life.notifier import Notifier
 from trimaran_client.life.tasks import Tasks
@@ -90,7 +90,7 @@ class LeasingSession:
         lease = self._lease
         if lease is None or lease.lost or self._generation != self._client.backend.generation:
             return False
-        return lease_expiry.now() < lease.ends_at - lease.ttl_s * (1 - _OWNING_PER_TTL)
+        return lease_expiry.now() < expiry_of(lease) - lease.ttl_s * (1 - _OWNING_PER_TTL)
 
     def is_own(self, lease_id: int) -> bool:
         return lease_id in self._leases

@@ -59,7 +59,7 @@ class Isolation(Enum):
     READ_COMMITTED = "read committed"
 
     @property
-    def snapshot(self) -> bool:
+    def _is_snapshot(self) -> bool:
         return self in (Isolation.SERIALIZABLE_SNAPSHOT, Isolation.SERIALIZABLE)
 
 
@@ -119,7 +119,7 @@ async def stm(
         if attempt:
             await anyio.sleep(_wait_s(attempt))
             if anyio.current_time() >= deadline:
-                raise _ConflictsUntilTimeout(attempt, sorted(txn.keys_read | txn.keys_written))
+                raise _ConflictsUntilTimeout(attempt, sorted(txn._keys_read | txn._keys_written))
             txn = Transaction(client, isolation, known, stale=False)
         try:
             result = await function(txn)
@@ -128,11 +128,11 @@ async def stm(
                 raise
             known = None  # the snapshot was compacted while the function ran
             continue
-        conflict = await txn.commit(fetched)
+        conflict = await txn._commit(fetched)
         if conflict is None:
             return result
         known = conflict
-    raise TooManyConflicts(attempts_max, sorted(txn.keys_read | txn.keys_written))
+    raise TooManyConflicts(attempts_max, sorted(txn._keys_read | txn._keys_written))
 
 
 def _wait_s(attempt: int) -> float:
@@ -157,18 +157,18 @@ class Transaction:
         self._known = known
         # A read from one member alone needs no round trip between members. If it returns stale data, the commit
         # conflicts, and the next attempt reads current data.
-        self._serializable = stale and not isolation.snapshot
+        self._serializable = stale and not isolation._is_snapshot
         self._base = known.revision if known is not None else 0
         self._reads: dict[bytes, KeyValue | None] = {}
         self._writes: dict[bytes, Put | Delete] = {}
         self.overtaken = False
 
     @property
-    def keys_read(self) -> set[bytes]:
+    def _keys_read(self) -> set[bytes]:
         return set(self._reads)
 
     @property
-    def keys_written(self) -> set[bytes]:
+    def _keys_written(self) -> set[bytes]:
         return set(self._writes)
 
     async def get(self, key: KeyLike) -> bytes | None:
@@ -205,20 +205,20 @@ class Transaction:
         return self._reads[key]
 
     async def _ask(self, key: bytes) -> KeyValue | None:
-        revision = self._base if self._isolation.snapshot else 0
+        revision = self._base if self._isolation._is_snapshot else 0
         get = Get(key, revision=revision, serializable=self._serializable)
         try:
-            page = await self._client.request(fresh(get) if self._isolation.snapshot and not revision else get)
+            page = await self._client.request(fresh(get) if self._isolation._is_snapshot and not revision else get)
         except Compacted:
             self.overtaken = True
             raise
         if not self._base:
             self._base = page.revision
-        elif self._isolation.snapshot and not revision and page.revision != self._base:
+        elif self._isolation._is_snapshot and not revision and page.revision != self._base:
             return await self._ask(key)  # a concurrent read has chosen the snapshot
         return page.kvs[0] if page.kvs else None
 
-    async def commit(self, prefetch: Sequence[bytes]) -> _Known | None:
+    async def _commit(self, prefetch: Sequence[bytes]) -> _Known | None:
         """None after a successful commit; after a conflict, the keys that the next attempt will need."""
         compare = self._conflicts()
         if not compare and not self._writes:

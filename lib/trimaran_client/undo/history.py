@@ -139,12 +139,6 @@ class History:
             raise StopAsyncIteration
         return self._changes.popleft()
 
-    async def next_page(self) -> list[Change]:
-        """All changes that have arrived, at least one. Raises StopAsyncIteration at the end."""
-        page = [await self.__anext__(), *self._changes]
-        self._changes.clear()
-        return page
-
     async def _read(self) -> None:
         try:
             self._events = self._events or await self._replay.next_events()  # kept if the call for times fails
@@ -156,3 +150,10 @@ class History:
         known = await times.known_times(self._backend, list(grouped)) if self._has_times else [None] * len(grouped)
         self._changes.extend(map(Change, grouped, known, grouped.values()))
         self._events = []
+
+
+async def arrived_changes(history: History) -> list[Change]:
+    """All changes that have arrived, at least one. Raises StopAsyncIteration at the end."""
+    page = [await anext(history), *history._changes]
+    history._changes.clear()
+    return page

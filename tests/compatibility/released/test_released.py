@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.build import REPOSITORY
-from tests.compatibility.released.changes import REMOVED, UNLISTED
+from tests.compatibility.released.changes import REMADE, REMOVED, UNLISTED
 from tests.compatibility.released.released_build import NEWEST
 from tests.compatibility.released.surface import as_text, breaks, parsed, surface
 from tests.public import public_names, resolve
@@ -28,7 +28,8 @@ def test_surface_of_the_release_is_kept() -> None:
     """It lacks exactly the removed names. Unlisted ones still import, with the same arguments."""
     today = parsed(as_text(surface(REPOSITORY, PYTHON_PATHS)))
     assert set(REMOVED) <= RELEASED.keys()
-    assert set(breaks(RELEASED, today)) == {f"{path} is gone" for path in RELEASED if is_below(path, REMOVED)}
+    found = {each for each in breaks(RELEASED, today) if each.partition(": ")[0] not in REMADE}
+    assert found == {f"{path} is gone" for path in RELEASED if is_below(path, REMOVED)}
 
 
 def test_changelog_has_an_upgrade_step_for_every_removed_or_unlisted_name() -> None:

@@ -20,8 +20,7 @@ _PROTOCOLS = {"__enter__", "__aenter__", "__await__", "__iter__", "__aiter__", "
 _SHOWN_DECORATORS = {"abstractmethod", "asynccontextmanager", "classmethod", "contextmanager", "staticmethod"}
 
 #: Public in the source because other modules of the client use them, but not meant for applications.
-_PLUMBING = {"closing", "for_child", "counted", "change", "wait_change", "next_steps", "next_page", "ends_at"}
-_PLUMBING |= {"Transaction.commit", "CallOptions.changed", "Isolation.snapshot", "keys_read", "keys_written"}
+_PLUMBING = {"for_child", "CallOptions.changed", "Leader.of"}
 _PLUMBING |= {"staged", "lives", "generation", "call_timeout_s", "call_options", "lease_hold"}
 _PLUMBING |= {"find_outage"}
 #: Only the client makes objects of these classes, so their constructors are not shown.

@@ -106,6 +106,14 @@ def test_named_functions_and_classes_are_defined_in_the_files_named_with_them(te
     check_names(text, REPOSITORY)
 
 
+def test_map_of_the_client_has_each_folder_and_names_what_exists() -> None:
+    table, _, close = section("The client").partition("### A close")
+    client = PACKAGES["trimaran_client"]
+    assert set(re.findall(r"(?m)^\| `(\w+)/`", table)) == {path.parent.name for path in client.glob("*/__init__.py")}
+    assert files_in(table, client)
+    check_names(close, client)
+
+
 def test_walk_throughs_in_headers_name_what_exists() -> None:
     assert HEADERS
     for path in map(source_file, HEADERS):

@@ -31,17 +31,11 @@ ENTERED_IN_PLACE = {
     "connect": ("connect_blocking", ""),
 }
 BASES = {"BaseClient", "SessionClient", "BaseSession", "Holder", "Handle"}
-#: Methods that are public only for other modules of the client, not for users.
-FOR_OTHER_MODULES = {
+#: Members without a blocking counterpart.
+ONLY_ASYNC = {
     "Client": {"aclose"},  # closes a client that was opened without a block
     "RemoteClient": {"aclose"},
-    "Session": {"client"},
-    "HeldLease": {"ends_at"},
-    "Cache": {"counted", "change", "wait_change"},
-    "Scan": {"next_page"},
-    "History": {"next_page"},
-    "Watch": {"next_steps"},
-    "Transaction": {"commit", "keys_read", "keys_written"},
+    "Session": {"client", "orphaned"},
 }
 
 
@@ -66,7 +60,7 @@ CLASSES: dict[str, type] = {
 
 
 def public(name: str, of: type) -> bool:
-    return not name.startswith("_") and name not in FOR_OTHER_MODULES.get(of.__name__, ())
+    return not name.startswith("_") and name not in ONLY_ASYNC.get(of.__name__, ())
 
 
 def members(of: type) -> dict[str, Any]:
@@ -180,7 +174,10 @@ def test_every_context_manager_without_an_adapter_has_a_method_that_enters_it(na
 )
 def test_public_constructors_take_the_same_arguments(of: type) -> None:
     given = parameters(counterpart(of).__init__)
-    if [name for name, *_ in given] != ["portal", "inner"]:  # these are made by other blocking classes, not by users
+    if [name for name, *_ in given[:2]] != [
+        "portal",
+        "inner",
+    ]:  # these are made by other blocking classes, not by users
         assert given == parameters(members(of)["__init__"])
 
 

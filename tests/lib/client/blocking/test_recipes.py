@@ -318,7 +318,7 @@ def test_cancel_on_loss_prevents_a_write_that_begins_before_the_loss_has_reached
         is_lost = threading.Event()
         with client.session() as session, session.lock(key("lock")) as lock:
             with pytest.raises(LockLost), lock.cancel_on_loss():  # noqa: PT012 - the test is about which call raises
-                client._portal.post(partial(lose_and_stall_until_the_next_call, lock._inner._claim, is_lost))
+                client._portal.post(partial(lose_and_stall_until_the_next_call, lock._inner._held(), is_lost))
                 assert is_lost.wait(SOON_S)
                 client.put(key("late"), b"v")
             assert client.get(key("late")) is None

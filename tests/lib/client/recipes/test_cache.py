@@ -368,7 +368,7 @@ async def test_kept_changes_are_bounded_in_bytes(end: End) -> None:
             put = await one.put(end.key("p/k"), b"%1000d" % n)
         await told(cache, put.revision)
         assert sum(_kept_bytes(event) for event in cache._history) == cache._history_bytes <= 4000
-        assert cache.change(cache.counted - 1).kv.value == b"%1000d" % 19
+        assert cache._change(cache._counted - 1).kv.value == b"%1000d" % 19
 
 
 def _kept_bytes(event: Event) -> int:

@@ -349,7 +349,7 @@ def terminate(_job):
     child = os.fork() or os._exit(callable(signal.getsignal(signal.SIGTERM)))
     print(os.waitpid(child, 0)[1])
     os.kill(os.getpid(), signal.SIGTERM)
-    until(lambda: trimaran_client.life.closing.CURRENT_WORKER.get()._is_stopping)
+    until(lambda: trimaran_client.life.closing.CURRENT_WORKER.get().is_stopping)
 
 async def main():
     async with trimaran.connect(sys.argv[1]) as client:

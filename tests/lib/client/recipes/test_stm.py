@@ -247,7 +247,7 @@ async def test_concurrent_transfers_keep_the_sum(end: End, isolation: Isolation,
     async def audit(client: Client) -> None:
         async def function(txn: Transaction) -> int:
             total = sum([await number(txn, account) for account in accounts])
-            if isolation.snapshot:
+            if isolation._is_snapshot:
                 assert total == 400, "an inconsistent state"
             return total
 
@@ -364,4 +364,4 @@ async def test_concurrent_reads_of_an_attempt_agree(end, isolation, second, monk
         monkeypatch.setattr(client, "request", read_then_change)
         with pytest.raises(TooManyConflicts):
             await stm(client, read_both, isolation=isolation, attempts_max=1)
-        assert (values == [None, None]) == (second == "a" or isolation.snapshot)
+        assert (values == [None, None]) == (second == "a" or isolation._is_snapshot)
