@@ -63,7 +63,7 @@ class Adapter(ForThreads, Named, Generic[C_co]):
     def _run(
         self, method: Callable[Concatenate[C_co, P], Coroutine[Any, Any, T]], *args: P.args, **kwargs: P.kwargs
     ) -> T:
-        """Call a coroutine method of `inner`, and wait for its result."""
+        """Call a coroutine method of `_inner`, and wait for its result."""
         bound = self._binding.current()
         return call_in(bound.portal, method, bound.inner, *args, **kwargs)
 
@@ -95,7 +95,7 @@ def call_through(adapter: Adapter[C], method: Callable[..., Coroutine[Any, Any, 
 
 
 class Forwarded(Generic[T]):
-    """Becomes a read-only property for the attribute of `inner` with the same name."""
+    """Becomes a read-only property for the attribute of `_inner` with the same name."""
 
     def __set_name__(self, owner: type, name: str) -> None:
         setattr(owner, name, property(lambda adapter: getattr(adapter._inner, name)))

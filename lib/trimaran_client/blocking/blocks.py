@@ -120,9 +120,8 @@ class EnteredBlock(Generic[C]):
             await self._leaving.wait()
         except BaseException as error:  # the thread has abandoned the block, or the client is closing
             claim = claim_of(value)
-            if (
-                type(claim) is InnerClaim and not self.is_abandoned
-            ):  # a job is a subclass, and is simply delivered again
+            # A job is a subclass, and is simply delivered again.
+            if type(claim) is InnerClaim and not self.is_abandoned:
                 await self._outlast_close(claim, error)
             cause = self._cause_of_exit(error)
             await manager.__aexit__(type(cause), cause, cause.__traceback__)

@@ -203,7 +203,7 @@ class BlockingClient(Adapter[Client]):
                 value = None
             if value is not None:
                 return value
-            # Another process has written the counter, or the server needs a lease for the TTL.
+            # Another call has written the counter, or the server needs a lease for the TTL.
             total: int = call_in(bound.portal, _call_until, in_task, ends_at)
         except DeadlineExceeded as error:
             raise CallTimeout(f"increment has timed out ({error})") from error

@@ -87,11 +87,13 @@ class EnteredClaim(EnteredBlock[C]):
     def _leave(self, body: Body) -> bool:
         began = monotonic()
         needs_task = body[0] is not None or self._call.has_started
-        if self._here and not needs_task and self._block.cancel_watch():
-            if self._leave_here(self._here):
-                self._portal.withdraw(self._call)
-                return False
-            self._block.attempt = Attempt(monotonic() - began)
+        if self._here and not needs_task:
+            was_unwatched = self._block.cancel_watch()  # otherwise its tasks have started, which only the loop can end
+            if was_unwatched:
+                if self._leave_here(self._here):
+                    self._portal.withdraw(self._call)
+                    return False
+                self._block.attempt = Attempt(monotonic() - began)
         self._portal.begin(self._call)
         return super()._leave(body)
 

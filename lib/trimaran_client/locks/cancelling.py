@@ -78,7 +78,7 @@ class _Cancellation:
         held = (each for task in asyncio.all_tasks() if task.cancelling() for each in _held_by(task))
         own = list(filter(_is_cancellation, _held_by(self.task)))
         # If a child of a TaskGroup fails while it is cancelled, the group's errors take the place of the cancellation.
-        # A group that is only in a variable shows no clean-up, and must not let the block run on.
+        # Nothing tells that group from others, so any counts while it is handled. One in a variable shows no clean-up.
         own += [each for each in _held_by(self.task, only_handled=True) if isinstance(each, BaseExceptionGroup)]
         is_missing = all(each in self._held_before for each in own) and not any(map(self._has_caused, held))
         if is_missing and was_missing:

@@ -165,8 +165,10 @@ class InnerClaim:
         """Wait until its key cannot be relied on, and return why."""
         kv = KeyValue(self.key, create_revision=self.create_revision)
         try:
-            if self._is_of_this_store and await until_deleted(self.session.client, kv, self.create_revision):
-                return "its key was deleted"
+            if self._is_of_this_store:
+                was_deleted = await until_deleted(self.session.client, kv, self.create_revision)
+                if was_deleted:
+                    return "its key was deleted"
         except ApiError as error:
             return f"its key can no longer be watched ({error})"
         # A restore counts as a loss even if the key survives: it may bring back an earlier holder's key.

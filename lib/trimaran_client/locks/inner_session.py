@@ -17,7 +17,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from datetime import timedelta
-from functools import cached_property, partial
+from functools import partial
 from typing import Any, Protocol
 
 import anyio
@@ -69,6 +69,7 @@ class InnerSession:
         self.loss = Loss(SessionLost, self.expired)
         self.lifetime = Lifetime("session", "client.session(ttl_s=...)")
         self._tasks = Tasks()
+        self._restarting: anyio.Lock | None = None
         #: By key. None reserves a key while it is being created.
         self._claims: dict[bytes, Dependent | None] = {}
         self.leftovers = Leftovers(client, self._tasks, self._claims)
@@ -174,14 +175,12 @@ class InnerSession:
         self._tasks.start_soon(self._notice_orphan_expiry)
         await self.lease.orphan()
 
-    @cached_property
-    def _restarting(self) -> anyio.Lock:
-        return anyio.Lock()
-
     async def restart(self) -> None:
         self.lifetime.check()
         if self.orphaned:
             raise RuntimeError("the session is orphaned, and another client may use its lease: open another session")
+        if self._restarting is None:  # only now, because a session may be made outside its event loop
+            self._restarting = anyio.Lock()
         async with self._restarting:
             old = self.lease
             exists = await self._exists(old.id)

@@ -196,7 +196,7 @@ class Mutex(Named, Holder):
         claim = self._inner.claim
         if claim is not None and not claim.is_leaving:
             raise RuntimeError(f"{self._inner.what} is already held and is not reentrant: release it first")
-        self._inner.claim = None  # its release has failed
+        self._inner.claim = None  # forget one whose release has failed, or is still running
 
 
 def inner_mutex(mutex: Mutex) -> InnerMutex:

@@ -13,7 +13,7 @@ import heapq
 import math
 import operator
 from contextlib import suppress
-from functools import cached_property, partial
+from functools import partial
 from types import TracebackType
 from typing import Final, NamedTuple, cast
 
@@ -101,7 +101,7 @@ class Delivery(ClaimBlock[Job]):
         self._claims_max = _CLAIMS_MARGIN
         self._lifetime = Lifetime("delivery", "queue.take()")
 
-    @cached_property
+    @property
     def _life(self) -> Life:
         """That of its doer's loop, which is known once it is entered."""
         return lives_of(self.client.backend).at(cast(Doer, self._doer).loop)
@@ -184,7 +184,7 @@ class Delivery(ClaimBlock[Job]):
         """Read the claims, and the first keys of the new jobs, the retries and the delayed jobs."""
         keys = self._keys
         first, end = keys.retry_range
-        # Retries beyond this were scheduled by a wrong clock. They are read apart, so that the others cannot hide them.
+        # Retries beyond this may have been scheduled by a wrong clock. They are read apart, so no others hide them.
         too_late = keys.due_from(SYSTEM.unix_time() + self._source.policy.delay_max_s + CLOCK_SKEW_S)
         ranges = prefix_bounds(keys.jobs), (first, too_late), (too_late, end), keys.delayed_range
         while True:  # the pages must reach beyond the claimed jobs

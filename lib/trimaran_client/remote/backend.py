@@ -6,7 +6,6 @@ bytes go by a route (route.py).
 
 from __future__ import annotations
 
-from contextlib import suppress
 from typing import Final, cast
 
 import anyio
@@ -151,7 +150,7 @@ class RemoteBackend(Backend):
             return await (await self._in_child()).do(op, endpoint=endpoint)
         path, body = wire.encode(op)
         read_only = reads_only(op)
-        # A proxy may have cached any other read before a restore, so its header says nothing about the present.
+        # A proxy may have cached a read that is not linearizable before a restore, so its header shows nothing.
         if isinstance(op, Get):
             is_current, key_read, bytes_max = is_linearizable(op), op.key, op.response_bytes_max
         else:
@@ -164,8 +163,11 @@ class RemoteBackend(Backend):
         if is_current and endpoint is None:  # a given endpoint may belong to any cluster
             header = wire.header(response)
             if not seen.continues(header, bound):
-                with suppress(ClientClosed):  # a closed loop refuses the call as if the write had not been applied
+                try:
                     await self.route.in_loop(self._examine, header, bound, key_read)
+                except ClientClosed:
+                    if read_only:  # for a write, that error would say that it was not applied
+                        raise
         return wire.decode(op, response)
 
     async def _examine(self, header: pb.ResponseHeader, bound: int, key_read: KeyLike | None) -> None:
