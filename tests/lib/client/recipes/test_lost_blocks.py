@@ -10,7 +10,7 @@ from tests.apps.host.shared.hosts import until
 from tests.lib.client.recipes.several import HOLDS, client_of
 from trimaran import recipes
 from trimaran_client.blocking.waiting import LOSSES
-from trimaran_client.locks import block, claim
+from trimaran_client.locks import block, inner_claim
 from trimaran_client.process.system import SYSTEM
 
 pytestmark = pytest.mark.anyio
@@ -29,7 +29,7 @@ def outlast_ttl(monkeypatch):
 @pytest.fixture
 def _unwatched(monkeypatch):
     """Only the release can notice that the key is gone."""
-    for module in (block, claim):
+    for module in (block, inner_claim):
         monkeypatch.setattr(module, "UNWATCHED_S", 600)
 
 

@@ -15,6 +15,7 @@ from trimaran_client import Client, Delete, EventKind, Key, Put
 from trimaran_client.locks.claim_request import enter
 from trimaran_client.locks.inner_session import SessionLost
 from trimaran_client.locks.mutex import LockLost, Mutex
+from trimaran_client.locks.session import inner_session
 
 pytestmark = pytest.mark.anyio
 
@@ -247,7 +248,7 @@ async def test_revoking_the_lease_loses_the_lock_immediately_and_cancels_the_bod
 async def test_lock_is_lost_with_its_session_even_if_its_key_exists(end: End) -> None:
     """A partitioned client can detect the loss only by its own clock."""
     async with clients(end, 1) as [client], client.session() as session, session.lock(end.key("lock")) as lock:
-        session.lose()
+        inner_session(session).lose()
         assert lock.lost
         with pytest.raises(LockLost, match=f"{session.lease_id:x}"):
             lock.check()
@@ -296,7 +297,7 @@ async def test_waiter_whose_key_is_deleted_with_the_holders_does_not_acquire(end
     """Even if the watch of its own key is late: in this test that watch reports nothing."""
     prefix = end.key("lock/").encode()
     async with clients(end) as [client, other], client.lock(end.key("lock")) as lock, other.session() as session:
-        entered = await enter(session, prefix, b"", LockLost, "lock")
+        entered = await enter(inner_session(session), prefix, b"", LockLost, "lock")
         assert entered is not None
         entered.claim._until_gone = anyio.sleep_forever
 

@@ -12,6 +12,7 @@ from trimaran_client import EventKind, LeaseLost
 from trimaran_client.client import Session
 from trimaran_client.locks.inner_session import SessionLost
 from trimaran_client.locks.mutex import LockLost
+from trimaran_client.locks.session import inner_session
 
 pytestmark = pytest.mark.anyio
 
@@ -180,7 +181,7 @@ async def test_restart_revokes_a_lease_that_outlived_the_loss(end: End) -> None:
     async with clients(end) as [client, other], client.session(ttl_s=600) as session:
         first = session.lease_id
         await client.put(end.key("k"), b"old", lease=first)
-        session.lose()
+        inner_session(session).lose()
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(session.restart)
             tasks.start_soon(session.restart)

@@ -8,6 +8,7 @@ from tests.apps.host.shared.hosts import until
 from tests.lib.client.ends import SOON_S
 from tests.lib.client.recipes.several import HOLDS, client_of
 from trimaran import recipes
+from trimaran_client.locks.session import inner_session
 from trimaran_client.process.system import SYSTEM
 
 pytestmark = pytest.mark.anyio
@@ -48,7 +49,7 @@ async def test_loss_is_logged_if_another_error_ends_the_block(end, logged, outla
 async def test_loss_that_cancels_the_block_is_not_logged(end, logged):
     async def work(session):
         async with session.lock("orders"):
-            session.lose()
+            inner_session(session).lose()
             await anyio.sleep(SOON_S)
 
     async with client_of(end) as client, client.session() as session:
