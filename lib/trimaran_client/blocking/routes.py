@@ -16,12 +16,14 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from enum import Enum, auto
-from typing import Final, Self, TypeVar, cast
+from typing import TYPE_CHECKING, Final, Self, TypeVar, cast
 
 from trimaran.api.errors import ApiError
 from trimaran_client.calls.backend import Backend
 from trimaran_client.keys.namespace import NamespaceBackend
-from trimaran_client.remote.backend import RemoteBackend
+
+if TYPE_CHECKING:  # an embedded node loads no network code
+    from trimaran_client.remote.backend import RemoteBackend
 
 T = TypeVar("T")
 
@@ -68,9 +70,10 @@ def until(here: Backend, ends_at: float, failures: list[ApiError] | None = None)
     """Give a backend of the calling thread a deadline. The calls of a signal handler would inherit CALL_DEADLINE."""
     if type(here) is NamespaceBackend:
         return here.over(until(here.inner, ends_at, failures))
-    if type(here) is RemoteBackend:
-        return here.by(_limited(here.route, ends_at, failures))
-    return _limited(here, ends_at, failures)
+    if isinstance(here, OnCallingThread):  # that of an embedded node
+        return _limited(here, ends_at, failures)
+    remote = cast("RemoteBackend", here)
+    return remote.by(_limited(remote.route, ends_at, failures))
 
 
 def _limited(carrier: T, ends_at: float, failures: list[ApiError] | None) -> T:

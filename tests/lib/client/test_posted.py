@@ -113,7 +113,7 @@ def test_error_in_one_call_affects_only_its_caller(tmp_path: Path) -> None:
     with open_node_blocking(**settings(tmp_path)) as node, ThreadPoolExecutor(4) as threads:
         with held_up(node._portal):
             puts = [threads.submit(node.put, f"k/{n}", b"v") for n in range(3)]
-            wrong = threads.submit(node.run, call_with_text)
+            wrong = threads.submit(node._run, call_with_text)
         with pytest.raises(TypeError):
             wrong.result()
         assert len({put.result().revision for put in puts}) == 3
