@@ -52,7 +52,7 @@ below.
 
 There is a shortcut for a free lock on a local store. If a spare lease exists, `EnteredClaim.enter`
 (`trimaran_client/blocking/direct_locks.py`) sends the transaction of step 3 from the calling thread, with
-`LockBlock.enter_directly` (`lock.py`), and `EnteredClaim.leave` releases the lock in the same way. The client's thread
+`LockBlock.enter_directly` (`lock.py`), and `EnteredClaim._leave` releases the lock in the same way. The client's thread
 takes over if the claim must wait, fails, or lasts longer than 10 ms.
 
 - If a thread enters a lock that it already holds: `OpenBlocks.check_not_nested` (`open_blocks.py`) raises

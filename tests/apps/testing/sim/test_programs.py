@@ -112,7 +112,7 @@ def test_killed_or_paused_worker_delays_a_periodic_job_only_until_its_lock_ends(
 def test_programs_take_claims_on_spare_leases(monkeypatch, role, what, asyncio):
     def created(claim, revision):
         if claim.session._unstarted:
-            seen.add(claim._what.split()[0])
+            seen.add(claim.what.split()[0])
         original(claim, revision)
 
     seen, original, settings = set(), InnerClaim.created, replace(SETTINGS, asyncio=asyncio)
