@@ -19,7 +19,7 @@ from django.db import connection
 from trimaran_client.life.in_progress import in_progress
 
 def print_label(job):
-    while job.value == b'"slow"' and not (in_progress().is_exiting or job.portal.is_closing):
+    while job.value == b'"slow"' and not (in_progress().is_exiting or job._portal.is_closing):
         pathlib.Path("began").touch()
         time.sleep(0.01)
     with connection.cursor() as cursor:
