@@ -273,7 +273,7 @@ def test_a_transaction_is_recorded_with_what_it_has_changed(path):
         skipped = [pb.RequestOp(request_put=pb.PutRequest(key=b"skipped"))]
         inner = pb.TxnRequest(compare=[pb.Compare(key=b"z", version=9)], success=skipped, failure=changing)
         request = pb.TxnRequest(success=[pb.RequestOp(request_txn=inner)]).SerializeToString()
-        call_in(node.portal, node.inner.backend.call, "/etcdserverpb.KV/Txn", request)
+        call_in(node._portal, node._inner.backend.call, "/etcdserverpb.KV/Txn", request)
     granted, *_, record = records(path)
     assert granted["details"] == {"TTL": "60", "ID": str(lease)}
     assert record["changes"][LEASE_KEYS_MAX - 1 :] == [

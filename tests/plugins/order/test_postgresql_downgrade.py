@@ -33,7 +33,7 @@ def test_storage_version_is_lowered_only_once_the_log_has_a_snapshot_at_that_ver
     monkeypatch.setattr(downgrade, "RETRY_S", 1.0)
     options = {"order.postgresql": {"dsn": postgres.dsn(), "schema": "downgraded"}}
     with trimaran.open_node_blocking(order="postgresql", plugin_options=options) as node:
-        run_next_build(node.inner.node.member)
+        run_next_build(node._inner.node.member)
         reaches(own)
         for count in (1, 2):
             node.maintenance.downgrade_enable(str(older))

@@ -108,8 +108,8 @@ def test_alarm_is_restored_and_can_be_disarmed(disk: Path) -> None:
     with running(etcd(disk / "etcd")) as server:
         etcdctl(server.url, "put", "k", "v")
         with connect_blocking(server.url) as client:
-            alarm = partial(client.inner.backend.call, "/etcdserverpb.Maintenance/Alarm")
-            client.portal.submit(alarm, raise_it.SerializeToString()).result()
+            alarm = partial(client._inner.backend.call, "/etcdserverpb.Maintenance/Alarm")
+            client._portal.submit(alarm, raise_it.SerializeToString()).result()
             expected = client.maintenance.alarms()
             assert [alarm.member_id for alarm in expected] == [4711]
         etcdctl(server.url, "snapshot", "save", str(disk / "snapshot"))

@@ -443,7 +443,7 @@ def test_leases_match_the_source_at_the_end(source: Server, disk: Path) -> None:
 
 
 def lessor_of(moved: Any) -> Lessor:
-    lessor: Lessor = moved.inner.node.member.machine.lessor
+    lessor: Lessor = moved._inner.node.member.machine.lessor
     return lessor
 
 

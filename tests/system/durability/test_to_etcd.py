@@ -175,8 +175,8 @@ def test_state_with_an_alarm_and_no_users_is_exported(tmp_path: Path) -> None:
     with running(trimaran(tmp_path / "old")) as server:
         etcdctl(server.url, "put", "k", "v")
         with connect_blocking(server.url) as client:
-            alarm = partial(client.inner.backend.call, "/etcdserverpb.Maintenance/Alarm")
-            client.portal.submit(alarm, raise_it.SerializeToString()).result()
+            alarm = partial(client._inner.backend.call, "/etcdserverpb.Maintenance/Alarm")
+            client._portal.submit(alarm, raise_it.SerializeToString()).result()
             expected = client.maintenance.alarms()
             assert [alarm.member_id for alarm in expected] == [4711]
         etcdctl(server.url, "snapshot", "save", str(tmp_path / "snapshot"))
