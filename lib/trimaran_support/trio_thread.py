@@ -1,7 +1,7 @@
 """Runs trio in a thread other than the main one, also under Apache's mod_wsgi.
 
 trio recognizes the main thread by calling `signal.signal`, which fails in any other. mod_wsgi replaces that function with
-one that does nothing. So `trio.run` goes on to `signal.set_wakeup_fd`, and fails there with TrioInternalError. Only guest
+one that does nothing. So `trio.run` then calls `signal.set_wakeup_fd`, and fails there with TrioInternalError. Only guest
 mode has a public way to skip that step. It waits for I/O in a second thread, which is slower, so it is used only then.
 """
 

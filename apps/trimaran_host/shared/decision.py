@@ -109,7 +109,7 @@ class Facts(NamedTuple):
             return Standing.YIELDING
         standing = own.standing(self.terms, self.waived)
         if standing is Standing.PENDING and not self.is_in_use and own.gains(self.terms, self.waived):
-            return Standing.ADDING  # nobody needs the settings that they omit any more
+            return Standing.ADDING  # no process still uses the settings that `own` omits
         return standing
 
     @property

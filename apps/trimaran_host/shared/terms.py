@@ -21,6 +21,8 @@ from trimaran_host.shared.releases import series
 from trimaran_settings.protections import AUDIT_LOG, BACKUP, BACKUP_KEY, LIMITS, omitted, selection_of, table_of
 
 LOG_SETTINGS: Final = ("log_level", "log_outputs", "log_format")
+#: The settings that change neither what a host protects nor what it offers.
+_LIMITS_AND_LOGGING: Final = (*LIMITS, "auto_compaction_mode", *LOG_SETTINGS)
 PLUGIN_CODE: Final = "the code of the plugins"
 #: The entry for a limit that is given with its default. An omitted limit has none, and keeps the store's value.
 DEFAULT: Final = "the default"
@@ -110,7 +112,7 @@ class Terms(NamedTuple):
 
     def lacks(self, running: Terms, waived: Waived) -> list[str]:
         """The host's settings that these terms omit, such as its tasks or listeners. Its clients may rely on those."""
-        spare = [*_SUMMARIES, *LIMITS, "auto_compaction_mode", *LOG_SETTINGS]
+        spare = [*_SUMMARIES, *_LIMITS_AND_LOGGING]
         for name in running.protections():
             is_optional = name.startswith("observers=") and name not in running.protections(waived)
             if name not in self.protections() and not is_optional:  # it is replaced, forgotten, or listed by `omits`
@@ -119,7 +121,7 @@ class Terms(NamedTuple):
 
     def is_like(self, other: Terms) -> bool:
         """Whether the two differ at most in their limits and their logging."""
-        names = {*self.settings, *other.settings} - {*LIMITS, "auto_compaction_mode", *LOG_SETTINGS}
+        names = {*self.settings, *other.settings} - set(_LIMITS_AND_LOGGING)
         return self.version == other.version and self._agrees(other, names)
 
     def _serves_with(self, protection: str) -> bool:

@@ -49,7 +49,7 @@ class EnteredClaim(EnteredBlock[C]):
         if self._here is None or may_be_lost():
             return super().enter()
         self._portal.check_may_wait()
-        self._portal.defer(self._call)  # first, so that an interruption or a close undoes whatever follows
+        self._portal.defer(self._call)  # before any request, so that an interruption or a close releases the key
         failure = None
         try:
             value = self._enter_here(self._here)

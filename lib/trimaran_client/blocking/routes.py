@@ -14,6 +14,7 @@ for the usual case of a lock or job (direct_locks.py).
 
 from __future__ import annotations
 
+from abc import abstractmethod
 from collections.abc import Mapping
 from enum import Enum, auto
 from typing import TYPE_CHECKING, Final, Self, TypeVar, cast
@@ -56,9 +57,9 @@ class OnCallingThread:
     #: Gets the errors of its requests, which tells them from those that a signal handler raises.
     failures: list[ApiError] | None = None
 
+    @abstractmethod
     def until(self, ends_at: float) -> Self:
         """A copy whose calls end at that time."""
-        raise NotImplementedError
 
     def recorded(self, error: ApiError) -> ApiError:
         if self.failures is not None:

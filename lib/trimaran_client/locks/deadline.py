@@ -84,7 +84,7 @@ async def waiting_for(timeout_s: float | None, what: str, client: BaseClient, pr
             else:
                 return
         except ApiError as error:
-            # The program expects a TimeoutError once its time is up, whatever else has gone wrong.
+            # The program expects a TimeoutError once its time is up, even if the last error was an outage.
             is_late = anyio.current_time() >= ends_at and not isinstance(error, TimeoutError)
             if is_late and is_outage(client.backend, error):
                 raise CallTimeout(f"{what} within {timeout_s:g} s; {error}") from error
