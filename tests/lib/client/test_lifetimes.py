@@ -18,6 +18,7 @@ from tests.servers import child_environment
 from trimaran import recipes
 from trimaran.api import messages as pb
 from trimaran_client import JSON, NotOpen
+from trimaran_client.life.closing import Lives
 from trimaran_client.life.tasks import Tasks
 from trimaran_client.locks.lock import LockBlock
 from trimaran_client.locks.spare_leases import ReusableLease
@@ -190,3 +191,14 @@ def test_program_ends_although_a_session_was_left_open(trimaran_url, run):
         f"async def main(): await (await trimaran.connect({trimaran_url!r})).session().__aenter__()\n{run}"
     )
     subprocess.run([sys.executable, "-c", code], env=child_environment(), timeout=60, check=True)
+
+
+def test_thread_without_a_loop_gets_no_life_that_nothing_would_close():
+    lives = Lives()
+
+    async def in_loop():
+        return lives.here()
+
+    assert anyio.run(in_loop, backend="trio") is not anyio.run(in_loop, backend="asyncio")
+    with pytest.raises(RuntimeError, match="only in a running asyncio or trio event loop"):
+        lives.here()
