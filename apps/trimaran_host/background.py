@@ -53,6 +53,7 @@ from trimaran_host.succession import succeed
 from trimaran_server.shared_log.cache_directory import HOST_CACHE
 from trimaran_settings.keywords import Resolved, resolve
 from trimaran_settings.model import LOG_LEVELS
+from trimaran_settings.protections import audit_file
 from trimaran_support.draining import drain_all
 from trimaran_support.log_output import drain_outputs
 
@@ -140,7 +141,7 @@ def _check_restartable(config: NodeConfig) -> None:
 
 
 def _check_audit_log(config: NodeConfig) -> None:
-    file = config.plugin_options.get("observer.audit", {}).get("file")
+    file = audit_file(config.plugin_options)
     if file and is_own_output(file):
         raise ConfigError(
             f"audit_log cannot be {file} in a shared store, whose host process does not have the program's output: use "

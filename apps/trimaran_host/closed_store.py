@@ -22,7 +22,7 @@ from trimaran_host.shared.run_directory import RunDirectory
 from trimaran_host.starting.copies import audit_log_in, is_adopted_by_variable
 from trimaran_settings.backup_mark import HAD_BACKUP
 from trimaran_settings.keywords import Resolved, resolve
-from trimaran_settings.protections import AUDIT_LOG, BACKUP, forget_command, named, selection_of, table_of
+from trimaran_settings.protections import AUDIT_LOG, BACKUP, audit_file, forget_command, named, selection_of, table_of
 from trimaran_settings.record import FILE, UNRECORDED, Record, read_record, without
 from trimaran_support.belongings import read_belongings
 
@@ -95,7 +95,7 @@ def _checks(record: Record) -> list[str]:
 def _has_foreign_audit_log(run: RunDirectory, record: Record) -> bool:
     """Whether the recorded audit log is that of the store's original, or was its program's output."""
     tables = record.settings.get("plugin_options", {})
-    file = tables.get("observer.audit", {}).get("file")
+    file = audit_file(tables)
     if not file:
         return False
     if is_own_output(file):

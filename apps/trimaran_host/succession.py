@@ -28,7 +28,7 @@ from trimaran_host.starting.logs import node_logger
 from trimaran_host.starting.sequence import backup_start, require_protected
 from trimaran_settings.keywords import Resolved
 from trimaran_settings.preflight import are_required
-from trimaran_settings.protections import AUDIT_LOG, named
+from trimaran_settings.protections import AUDIT_LOG, audit_file, named
 from trimaran_settings.selection import check_options
 
 #: Other successors wait meanwhile.
@@ -87,7 +87,7 @@ async def _check(run: RunDirectory, running: Terms, own: Terms, resolved: Resolv
     await require_protected(config, plugins, log)
     if backup := backup_start(config, plugins, log):
         await backup.check()
-    if os.path.isabs(audit := config.plugin_options.get("observer.audit", {}).get("file", "")):
+    if os.path.isabs(audit := audit_file(config.plugin_options)):
         _check_audit_log(audit)
     check_new_ports(run, config)
 

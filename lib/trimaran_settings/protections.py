@@ -37,6 +37,11 @@ ADOPT_VARIABLE: Final = "TRIMARAN_ADOPT"
 UNKNOWN_CHECKS: Final = "admission=unknown"
 
 
+def audit_file(plugin_options: Mapping[str, Mapping[str, Any]]) -> str:
+    """The audit log as it was given, or "" if there is none."""
+    return str(plugin_options.get("observer.audit", {}).get("file") or "")
+
+
 def named(setting: str, plugins: Iterable[Any]) -> dict[str, Any]:
     """The plugins that a keyword selects, by their names as protections."""
     found: dict[str, Any] = {}

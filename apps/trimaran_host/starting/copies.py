@@ -11,7 +11,7 @@ import os
 import shlex
 from collections.abc import Mapping
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Any, NamedTuple
 
 import trio
 
@@ -21,10 +21,8 @@ from trimaran.hooks.log import Logger
 from trimaran.hooks.storage import StorageError
 from trimaran.node import ConfigError, NodeConfig, read_identity
 from trimaran.runtime.storage.repair_files import is_clustered
-from trimaran_settings.protections import ADOPT_VARIABLE, AUDIT_LOG, BACKUP
+from trimaran_settings.protections import ADOPT_VARIABLE, AUDIT_LOG, BACKUP, audit_file
 from trimaran_support.belongings import Belongings, Origin, adopt, adopt_command, note_use, read_belongings
-
-_AUDIT: Final = "observer.audit"
 
 
 class Places(NamedTuple):
@@ -47,7 +45,7 @@ def places_of(config: NodeConfig) -> Places:
 
 
 def audit_log_in(plugin_options: Mapping[str, Mapping[str, Any]]) -> str:
-    file = plugin_options.get(_AUDIT, {}).get("file")
+    file = audit_file(plugin_options)
     return os.path.realpath(file) if file else ""
 
 
