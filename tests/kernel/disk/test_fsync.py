@@ -5,15 +5,17 @@ from __future__ import annotations
 import errno
 import fcntl
 import os
+import stat
 import sys
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
 import trimaran
 from tests.servers import Server, running
 from tests.servers import trimaran as member
-from trimaran.disk.fsync import PartFile, fsync_data, fsync_file
+from trimaran.disk.fsync import PartFile, fsync_data, fsync_file, replace_file
 
 #: Makes Python's modules look as on macOS; the server checks nothing else.
 _MACOS = "import fcntl, os; vars(os).pop('fdatasync', 0); vars(os).pop('O_DIRECT', 0); fcntl.F_FULLFSYNC = 51"
@@ -96,3 +98,25 @@ def test_closing_a_kept_part_leaves_the_next_writers_file(tmp_path):
     part.path.write_bytes(b"next")
     part.close()
     assert part.path.read_bytes() == b"next"
+
+
+@pytest.fixture
+def of_another_group(monkeypatch: pytest.MonkeyPatch) -> Mock:
+    """The path of a file with mode 0664, whose group this process cannot give to another file."""
+    monkeypatch.setattr(os, "fchown", Mock(side_effect=PermissionError(errno.EPERM, "not in that group")))
+    status = Mock(st_mode=stat.S_IFREG | 0o664, st_uid=os.geteuid(), st_gid=os.getegid() + 1)
+    return Mock(stat=lambda: status)
+
+
+def test_user_who_cannot_keep_a_files_group_gives_its_own_no_access(tmp_path, monkeypatch, of_another_group):
+    monkeypatch.setattr(os, "geteuid", lambda: 1000)
+    replace_file(path := tmp_path / "file", b"new", like=of_another_group)
+    assert (path.read_bytes(), stat.S_IMODE(path.stat().st_mode)) == (b"new", 0o604)
+
+
+def test_root_that_cannot_keep_a_files_group_leaves_the_file(tmp_path, monkeypatch, of_another_group):
+    monkeypatch.setattr(os, "geteuid", lambda: 0)
+    (path := tmp_path / "file").write_bytes(b"old")
+    with pytest.raises(PermissionError):
+        replace_file(path, b"new", like=of_another_group)
+    assert (path.read_bytes(), os.listdir(tmp_path)) == (b"old", ["file"])

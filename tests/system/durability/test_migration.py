@@ -7,6 +7,7 @@ trimaran_tools/catch_up.py.
 from __future__ import annotations
 
 import re
+import shlex
 import threading
 from collections.abc import Callable, Iterator
 from functools import partial
@@ -183,6 +184,20 @@ def test_existing_directory_is_filled_and_not_replaced(disk: Path) -> None:
     assert (disk / "volume").stat().st_ino == before
     assert [path.name for path in (disk / "volume").iterdir() if path.name.startswith(".")] == []
     assert CliRunner().invoke(main, ["check", str(disk / "volume")]).exit_code == 0
+
+
+def test_migrated_store_continues_an_audit_log_after_the_printed_step(disk: Path) -> None:
+    (audit_log := disk / "audit.log").write_text("a record of the source\n")
+    with running(trimaran(disk / "source")) as source:
+        result = run("--endpoints", source.url, "--data-dir", disk / "new data", "--fence")
+    step = re.search("next run: trimaran (.*)", result.stderr)
+    assert step, result.output
+    with pytest.raises(library.ConfigError, match="is a restore"):
+        library.open_node_blocking(data_dir=disk / "new data", audit_log=audit_log)
+    assert CliRunner().invoke(main, shlex.split(step[1])).exit_code == 0
+    with library.open_node_blocking(data_dir=disk / "new data", audit_log=audit_log) as moved:
+        moved.put("after/the/move", b"")
+    assert "after/the/move" in audit_log.read_text()
 
 
 def test_quiet_source_is_migrated_without_a_prompt(disk: Path) -> None:

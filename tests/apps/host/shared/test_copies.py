@@ -13,7 +13,7 @@ from tests.apps.host.shared.hosts import guest
 from tests.plugins.tasks.backup.live import cli, contents
 from trimaran import errors, open_node_blocking, open_store_blocking
 from trimaran_backup.errors import ArchiveError
-from trimaran_support import belongings
+from trimaran_support import belongings, swapping
 
 BOTH = {"backup_url": "backup", "audit_log": "audit.log"}
 
@@ -267,6 +267,25 @@ def test_copy_of_an_adopted_restore_is_refused(flag):
     assert "is a copy" in refusal("copy", backup_url="backup")
     put("restored", "b", backup_url="backup")
     assert current_keys() == ["a", "b"]
+
+
+def test_if_needed_adopts_a_directory_that_was_restored_by_hand():
+    put("data", "a", **BOTH)
+    restore("archive")
+    assert "is a restore" in refusal("restored", **BOTH)
+    assert "nothing to restore" in cli("snapshot", "restore", "backup", "--if-needed", "--data-dir", "restored").output
+    put("restored", "b", **BOTH)
+    assert current_keys() == ["a", "b"]
+
+
+def test_store_that_is_set_aside_counts_as_a_copy():
+    put("data", "a", **BOTH)
+    with swapping.beside(Path("data"), "old") as (new, _):
+        put(new, "b")  # like the next store of a member that was forced out, it has no places
+    aside = swapping.finish_swap(Path("data"))
+    assert not Path("data", belongings.FILE).exists()
+    places = {name: str(Path(path).absolute()) for name, path in BOTH.items()}
+    assert "give this one another backup_url and audit_log" in refusal(aside, **places)
 
 
 def test_adoption_outlasts_a_failed_listing(monkeypatch):
