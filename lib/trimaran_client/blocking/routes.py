@@ -14,7 +14,7 @@ for the usual case of a lock or job (direct_locks.py).
 
 from __future__ import annotations
 
-from abc import abstractmethod
+from abc import ABC, abstractmethod
 from collections.abc import Mapping
 from enum import Enum, auto
 from typing import TYPE_CHECKING, Final, Self, TypeVar, cast
@@ -51,7 +51,7 @@ def thread_for(arguments: Mapping[str, object]) -> RunsOn:
     return RunsOn.CALLING_THREAD
 
 
-class OnCallingThread:
+class OnCallingThread(ABC):
     """A route or a backend that blocks the calling thread."""
 
     #: Gets the errors of its requests, which tells them from those that a signal handler raises.

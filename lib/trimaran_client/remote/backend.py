@@ -151,6 +151,7 @@ class RemoteBackend(Backend):
         path, body = wire.encode(op)
         read_only = reads_only(op)
         # A proxy may have cached a read that is not linearizable before a restore, so its header shows nothing.
+        # Neither does that of a transaction without writes, which a proxy may answer from such reads.
         if isinstance(op, Get):
             is_current, key_read, bytes_max = is_linearizable(op), op.key, op.response_bytes_max
         else:

@@ -16,7 +16,9 @@ from trimaran import errors, recipes
 from trimaran.api import messages as pb
 from trimaran.client import TEXT, Permission
 from trimaran_client.data import wire
+from trimaran_client.life.closed import ClientClosed
 from trimaran_client.life.tasks import Tasks
+from trimaran_client.remote.backend import RemoteBackend
 from trimaran_client.remote.channel import Channel
 from trimaran_client.remote.cluster_check import ClusterCheck
 from trimaran_client.remote.continuity import Continuity
@@ -171,6 +173,21 @@ async def test_lagging_member_does_not_end_a_watch(trimaran_url, monkeypatch, fa
         async with client.watch("lagging", start_revision=put.revision) as watch, client.watch("lagging"):
             assert (await anext(watch)).revision == put.revision
     assert len(reads) == (2 if failure is errors.LeaderChanged else 1)
+
+
+@pytest.mark.anyio
+async def test_close_during_the_check_fails_a_read_but_not_a_write_that_was_applied(trimaran_url, monkeypatch):
+    async def closed(*_):
+        raise ClientClosed
+
+    async with trimaran.connect(trimaran_url) as client:
+        with monkeypatch.context() as patch:
+            patch.setattr(type(client.backend._watches.continuity.seen), "continues", lambda *_: False)
+            patch.setattr(RemoteBackend, "_examine", closed)
+            written = await client.put("closing", b"")
+            with pytest.raises(ClientClosed):
+                await client.get_prefix("closing")
+        assert (await client.get("closing")).mod_revision == written.revision
 
 
 @pytest.mark.long
