@@ -27,8 +27,10 @@ from trimaran_host.starting.copies import places_of
 from trimaran_host.starting.logs import node_logger
 from trimaran_host.starting.sequence import backup_start, require_protected
 from trimaran_settings.keywords import Resolved
+from trimaran_settings.limits import Limits
 from trimaran_settings.preflight import are_required
-from trimaran_settings.protections import AUDIT_LOG, audit_file, named
+from trimaran_settings.protections import AUDIT_LOG, audit_file, forgotten_in, named
+from trimaran_settings.record import with_recorded_limits
 from trimaran_settings.selection import check_options
 
 #: Other successors wait meanwhile.
@@ -41,6 +43,10 @@ async def succeed(successor: Participant, resolved: Resolved) -> bool:
     running = successor.run.read_terms() or successor.terms
     facts = successor.run.observe()
     is_rescue = running == successor.terms or (facts.is_in_use and facts.needs_rescue_by(successor.terms))
+    successor.tightens_limits = running != successor.terms and _tightens_limits(resolved)
+    if is_rescue and successor.tightens_limits:  # the host's clients may rely on the history that it would drop
+        _LOG.info("not taking over: this process has a smaller quota or retention than the host")
+        return False
     if is_rescue and not await _reaches_backup(resolved.config):
         return False
     await _check(successor.run, running, successor.terms, resolved)
@@ -52,6 +58,13 @@ async def succeed(successor: Participant, resolved: Resolved) -> bool:
         while not old.try_lock():  # noqa: ASYNC110  # a wait for flock cannot be cancelled
             await trio.sleep(POLL_S)
     return True
+
+
+def _tightens_limits(resolved: Resolved) -> bool:
+    """Whether a host with these settings would have tighter limits than the recorded ones. Raises ConfigError."""
+    in_force = with_recorded_limits(resolved.config, given=())
+    own = with_recorded_limits(resolved.config, [*resolved.given, *forgotten_in(os.environ)])
+    return Limits.of(own).is_tighter_than(Limits.of(in_force))
 
 
 async def _reaches_backup(config: NodeConfig) -> bool:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping
 from dataclasses import replace
+from math import inf
 from typing import Any, Final, NamedTuple
 
 from trimaran.member.base.config import QUOTA_BYTES, AutoCompactionMode
@@ -58,6 +59,26 @@ class Limits(NamedTuple):
         """Those that do not have their defaults."""
         return [name for name in LIMITS if self.taking([name], Limits()) != self]
 
+    def is_tighter_than(self, other: Limits) -> bool:
+        """Whether these limits may refuse a write, or drop history, that `other` would not."""
+        if self._quota_bytes < other._quota_bytes:
+            return True
+        if self.keeps_history:
+            return False
+        if other.keeps_history or (self.drops_when_full and not other.drops_when_full):
+            return True
+        if not self.retention:  # it keeps all that fits
+            return False
+        is_comparable = other.retention > 0 and self.mode is other.mode
+        return not is_comparable or self.retention < other.retention
+
+    @property
+    def _quota_bytes(self) -> float:
+        """As in etcd, 0 means the default, and a negative number means no limit."""
+        if self.quota < 0:
+            return inf
+        return self.quota or QUOTA_BYTES
+
     def for_commands(self) -> dict[str, Any]:
         """The keywords for a command's host. It applies no retention: the program's next run does."""
         found: dict[str, Any] = {QUOTA: self.quota} if self.quota else {}
@@ -69,7 +90,8 @@ class Limits(NamedTuple):
 
     def as_json(self) -> dict[str, Any]:
         """Release 0.9 inherits nothing, but requires each keyword in here. So it cannot drop history that must stay."""
-        required = {QUOTA: self.quota > QUOTA_BYTES, RETENTION: self.keeps_history, WHEN_FULL: not self.drops_when_full}
+        is_above_default = self._quota_bytes > QUOTA_BYTES
+        required = {QUOTA: is_above_default, RETENTION: self.keeps_history, WHEN_FULL: not self.drops_when_full}
         return self._asdict() | {"mode": self.mode.value} | {name: True for name in required if required[name]}
 
 

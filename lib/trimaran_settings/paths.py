@@ -66,8 +66,8 @@ def require_fixed_places(config: NodeConfig) -> None:
             continue
         if os.path.realpath(path) != os.path.realpath(os.path.join(home, path)):
             raise ConfigError(
-                f"{name} is the relative path {path}, so each working directory would get its own: make it absolute, "
-                f"as in {os.path.abspath(path)}"
+                f"{name} is the relative path {path}, so each working directory would get its own: make it absolute. "
+                "If the store already uses one, pass the absolute path of that one"
             )
 
 

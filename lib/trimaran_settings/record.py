@@ -190,7 +190,7 @@ def forget(data_dir: Path, names: Collection[str]) -> None:
                 (data_dir / mark).unlink(missing_ok=True)
         if UNKNOWN_CHECKS in names:
             content = _encoded(UNRECORDED.with_protections([]).as_json())
-            replace_file(_path(data_dir), content, like=data_dir / "format")
+            replace_file(_path(data_dir), content, like=data_dir / "format", may_change_owner=True)
         return
     record = without(record, [name for name in names if name not in protections.LIMITS])
     record = record.with_protections([name for name in record.protections if name not in names])
@@ -204,7 +204,7 @@ def _rewrite(data_dir: Path, record: Record) -> None:
     path, content = _path(data_dir), _encoded(record.as_json())
     if path.read_bytes().startswith(_OUTDATED):
         content = _OUTDATED + content[1:]
-    replace_file(path, content, like=path)
+    replace_file(path, content, like=path, may_change_owner=True)
 
 
 def void_record(data_dir: Path) -> None:

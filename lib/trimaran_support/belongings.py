@@ -43,11 +43,17 @@ class Belongings(NamedTuple):
     inode: int | None
     #: For an adopted restore, the inode that `lock` had then. None if the directory was yet to be moved into place.
     adopted_inode: int | None = None
+    #: For a restore, whether a program or a server has started on it.
+    has_started: bool = False
 
     @property
     def is_unused_restore(self) -> bool:
-        """Whether it was restored, and has had neither a backup nor an audit log since."""
-        return self.origin is not Origin.ORIGINAL and not self.inodes
+        """Whether it was restored, and only commands have opened it since."""
+        return self.origin is not Origin.ORIGINAL and not self.has_started
+
+    @property
+    def is_copy_of_adopted(self) -> bool:
+        return self.adopted_inode not in (None, self.inode)
 
     def is_originals(self, place: str) -> bool:
         """Whether this directory is a copy of one that has used the place."""
@@ -55,8 +61,7 @@ class Belongings(NamedTuple):
 
     def may_be_originals(self, place: str) -> bool:
         """Whether this is a restore that was not adopted, or a copy of one that was, and the place is new to it."""
-        is_copy = self.adopted_inode not in (None, self.inode)
-        return (self.origin is Origin.RESTORED or is_copy) and place not in self.inodes
+        return (self.origin is Origin.RESTORED or self.is_copy_of_adopted) and place not in self.inodes
 
 
 def read_belongings(data_dir: Path) -> Belongings:
@@ -68,7 +73,9 @@ def read_belongings(data_dir: Path) -> Belongings:
         content = path.read_bytes()
     try:
         found = json.loads(content)
-        return Belongings(Origin(found["origin"]), dict(found["inodes"]), inode, found["adopted_inode"])
+        inodes = dict(found["inodes"])
+        has_started = bool(inodes or found.get("has_started"))
+        return Belongings(Origin(found["origin"]), inodes, inode, found["adopted_inode"], has_started)
     except (ValueError, KeyError, TypeError) as error:
         raise StorageError(f"{path} is damaged ({error}): delete it, unless this directory is a copy") from error
 
@@ -77,11 +84,15 @@ def mark_restored(data_dir: Path) -> None:
     _write(data_dir, Belongings(Origin.RESTORED, {}, None))
 
 
-def note_use(data_dir: Path, places: Iterable[str], *, has_backup: bool) -> None:
-    """Record that these places belong to this directory."""
+def note_use(data_dir: Path, places: Iterable[str], *, has_backup: bool, is_adopted: bool) -> None:
+    """Record that the store has started, and that these places belong to it. `is_adopted` if this start has adopted it."""
     earlier = read_belongings(data_dir)
     changed = earlier._replace(inodes=earlier.inodes | dict.fromkeys(places, _lock_inode(data_dir)))
-    if earlier.origin is Origin.ADOPTED and has_backup:
+    if earlier.is_unused_restore:
+        changed = changed._replace(has_started=True)
+    # A copy of an adopted restore stays a copy, even with a backup of its own.
+    replaces_original = is_adopted or not earlier.is_copy_of_adopted
+    if earlier.origin is Origin.ADOPTED and has_backup and replaces_original:
         changed = changed._replace(origin=Origin.ORIGINAL, adopted_inode=None)
     if changed != earlier:
         _write(data_dir, changed)
@@ -116,9 +127,14 @@ def _lock_inode(data_dir: Path) -> int:
 
 def _write(data_dir: Path, belongings: Belongings) -> None:
     path = data_dir / FILE
-    fields = {"origin": belongings.origin, "inodes": belongings.inodes, "adopted_inode": belongings.adopted_inode}
+    fields = {
+        "origin": belongings.origin,
+        "inodes": belongings.inodes,
+        "adopted_inode": belongings.adopted_inode,
+        "has_started": belongings.has_started,
+    }
     with _explained(path):
-        replace_file(path, json.dumps(fields).encode(), like=data_dir / "format")
+        replace_file(path, json.dumps(fields).encode(), like=data_dir / "format", may_change_owner=True)
 
 
 @contextmanager

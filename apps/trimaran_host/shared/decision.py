@@ -99,7 +99,7 @@ class Facts(NamedTuple):
         return self.terms is not None and self.terms.digest in self.clients
 
     def needs_rescue_by(self, own: Terms) -> bool:
-        """Whether the host's uploads fail, and a host with these terms would serve its clients as well."""
+        """Whether the host's uploads fail, and these terms differ from its own at most in limits and logging."""
         is_alike = self.terms is not None and not self.terms.is_server and own.is_like(self.terms)
         return is_alike and bool(self.failed_environments)
 
@@ -139,6 +139,8 @@ class OwnState(NamedTuple):
     error: Exception | None = None
     #: The hash of the variables that its host would have.
     environment: str = ""
+    #: Whether its quota or retention is tighter than the host's. Only a successor has compared them.
+    tightens_limits: bool = False
 
 
 def decide(facts: Facts, me: OwnState) -> Step:
@@ -175,7 +177,8 @@ def decide(facts: Facts, me: OwnState) -> Step:
 def _is_due(facts: Facts, me: OwnState) -> bool:
     """Whether its terms should replace those of the host that is serving."""
     standing = facts.standing(me.terms)
-    if facts.needs_rescue_by(me.terms) and me.environment not in facts.failed_environments:
+    may_rescue = me.environment not in facts.failed_environments and not me.tightens_limits
+    if may_rescue and facts.needs_rescue_by(me.terms):
         return True  # it may have the credentials that the host lacks
     is_unused = not facts.is_in_use and (not me.was_in_force or me.waited_s > SUPERSEDED_S)
     return standing is Standing.ADDING or (standing is Standing.PENDING and is_unused)

@@ -37,6 +37,8 @@ class Participant:
     def __init__(self, run: RunDirectory, terms: Terms, host_lock: int | None = None, environment: str = "") -> None:
         self.run, self.terms, self._host_lock = run, terms, host_lock
         self._environment = environment
+        #: A successor sets this, for `OwnState`.
+        self.tightens_limits = False
         self.file = ClientFile()
         #: After LAUNCH or SUCCEED, the caller takes this: the lock for the new host, or the file of the replaced one.
         self.lock: LockFile | None = None
@@ -99,7 +101,7 @@ class Participant:
             role = Role.HOST if role is Role.SUCCESSOR and not is_next else role
         facts = self.facts = run.observe_locks() if role in HOSTS else run.observe(is_exclusive=is_exclusive)
         me = OwnState(role, self.terms, has_entry, self.was_in_force, self._waited_s(), is_pausing)
-        self.me = self.with_own_state(me._replace(environment=self._environment))
+        self.me = self.with_own_state(me._replace(environment=self._environment, tightens_limits=self.tightens_limits))
         if has_entry and facts.terms and not (self.me.error or facts.store is StoreState.SERVER_DOWN):
             self.last_seen, self.was_in_force = facts.terms, self.was_in_force or facts.terms == self.terms
         return decide(self.facts, self.me)

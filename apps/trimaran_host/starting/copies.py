@@ -10,8 +10,9 @@ from __future__ import annotations
 import os
 import shlex
 from collections.abc import Mapping
+from contextlib import suppress
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import trio
 
@@ -19,10 +20,13 @@ from trimaran.disk.datadir import is_used
 from trimaran.file_status import exists, is_file
 from trimaran.hooks.log import Logger
 from trimaran.hooks.storage import StorageError
-from trimaran.node import ConfigError, NodeConfig, read_identity
+from trimaran.node import ConfigError, NodeConfig
 from trimaran.runtime.storage.repair_files import is_clustered
 from trimaran_settings.protections import ADOPT_VARIABLE, AUDIT_LOG, BACKUP, audit_file
 from trimaran_support.belongings import Belongings, Origin, adopt, adopt_command, note_use, read_belongings
+
+#: How long a store with `backup_restore` waits for its archive, without which it must still start.
+_LISTING_S: Final = 5.0
 
 
 class Places(NamedTuple):
@@ -54,32 +58,43 @@ def is_adopted_by_variable(data_dir: Path) -> bool:
     return bool(named) and os.path.realpath(str(named)) == os.path.realpath(data_dir)
 
 
-async def require_own_places(config: NodeConfig) -> None:
+async def require_own_places(config: NodeConfig) -> bool:
     """Raises ConfigError if a node with its store in its directory would write to another directory's place.
 
-    Also raises StorageError, OSError.
+    Returns whether this start adopts the directory, for `note_places`. Also raises StorageError, OSError.
     """
     data_dir = config.data_dir.absolute()
     places = places_of(config)
     if not (places.backup or places.audit_log) or not is_used(data_dir):
-        return
+        return False
     if is_clustered(data_dir) and not config.force_new_cluster:  # it can run only in its original's place
-        return
+        return True
     belongings = read_belongings(data_dir)
     if is_adopted_by_variable(data_dir):
         if belongings.origin is Origin.RESTORED:  # `note_places` does it for a copy, which must start on a full disk
             adopt(data_dir)
-        return
-    is_new_to_backup = belongings.is_originals(places.backup) or belongings.may_be_originals(places.backup)
-    if places.restores and is_new_to_backup:  # it replaces the backup's owner, or waits for that as a standby
-        return
+        return True
     taken = {}
-    if places.backup and await _is_originals_backup(data_dir, belongings, places.backup):
+    if places.backup and places.restores:
+        is_originals = await _ask_archive(data_dir, belongings, places.backup)
+        if is_originals is None:  # it starts without its archive, but that is no reason to adopt it for good
+            return False
+        if is_originals:  # it replaces the backup's owner, or waits for that as a standby
+            return True
+    elif places.backup and await _is_originals_backup(data_dir, belongings, places.backup):
         taken[BACKUP] = places.backup
     if places.audit_log and _is_originals_audit_log(data_dir, belongings, places.audit_log):
         taken[AUDIT_LOG] = places.audit_log
     if taken:
         raise ConfigError(_refusal(data_dir, belongings, taken))
+    return False
+
+
+async def _ask_archive(data_dir: Path, belongings: Belongings, url: str) -> bool | None:
+    """Like `_is_originals_backup`, but None if the archive cannot be listed in time."""
+    with trio.move_on_after(_LISTING_S), suppress(ConfigError):
+        return await _is_originals_backup(data_dir, belongings, url)
+    return None
 
 
 async def _is_originals_backup(data_dir: Path, belongings: Belongings, url: str) -> bool:
@@ -88,10 +103,8 @@ async def _is_originals_backup(data_dir: Path, belongings: Belongings, url: str)
     from trimaran_backup.errors import ArchiveError
     from trimaran_backup.places import has_other_cluster
 
-    identity = read_identity(data_dir)
-    cluster_id = identity.cluster if identity else 0
     try:
-        return await trio.to_thread.run_sync(has_other_cluster, url, cluster_id, abandon_on_cancel=True)
+        return await trio.to_thread.run_sync(has_other_cluster, url, data_dir, abandon_on_cancel=True)
     except ArchiveError as error:
         raise ConfigError(
             f"{data_dir} is a restore, and the backup {url} may be its original's, but cannot be checked: {error}. "
@@ -120,11 +133,11 @@ def _refusal(data_dir: Path, belongings: Belongings, taken: Mapping[str, str]) -
     )
 
 
-def note_places(config: NodeConfig, log: Logger) -> None:
-    """Record the places of a node that has started. A full disk must not stop it."""
+def note_places(config: NodeConfig, log: Logger, *, is_adopted: bool) -> None:
+    """Record that a node has started, and its places. A full disk must not stop it."""
     places = places_of(config)
-    if used := [each for each in (places.backup, places.audit_log) if each]:
-        try:
-            note_use(config.data_dir, used, has_backup=bool(places.backup))
-        except StorageError as error:
-            log.warning("settings_not_recorded", reason=str(error))
+    used = [each for each in (places.backup, places.audit_log) if each]
+    try:
+        note_use(config.data_dir, used, has_backup=bool(places.backup), is_adopted=is_adopted)
+    except StorageError as error:
+        log.warning("settings_not_recorded", reason=str(error))

@@ -67,9 +67,10 @@ async def start_node(
         refuse_other_folder(config.data_dir)
     # A store in memory has nothing to do with what is in its data directory.
     is_lasting = is_on_disk or not _has_own_log(config, plugins)
+    is_adopted = False
     if is_lasting and not config.is_for_commands:  # closed_store.py has done this for a command
         with RunDirectory(config.data_dir).explained():
-            await require_protected(config, plugins, log)
+            is_adopted = await require_protected(config, plugins, log)
             forget_by_variable(config, given)
         config = with_recorded_limits(config, given)
     config = await discovery.settled(config, log)
@@ -85,7 +86,7 @@ async def start_node(
             elif is_lasting:
                 _record_limits(config, log)
             if is_on_disk:
-                note_places(config, log)
+                note_places(config, log, is_adopted=is_adopted)
             if backup is None or backup.is_compared:
                 _mark(config, log, is_new=is_new)
         try:
@@ -98,11 +99,13 @@ async def start_node(
                     await drain_all(node.frontends)
 
 
-async def require_protected(config: NodeConfig, plugins: Plugins, log: Logger) -> None:
-    """Refuse settings that omit a protection of the store, or take one of another directory. Raises a StartupError, OSError."""
+async def require_protected(config: NodeConfig, plugins: Plugins, log: Logger) -> bool:
+    """Refuse settings that omit a protection of the store, or take one of another directory.
+
+    Returns whether this start adopts the directory (copies.py). Raises a StartupError, OSError.
+    """
     await require_recorded(config, plugins, log)
-    if _keeps_data(config, plugins):
-        await require_own_places(config)
+    return _keeps_data(config, plugins) and await require_own_places(config)
 
 
 @asynccontextmanager

@@ -80,18 +80,31 @@ class PartFile:
 
 
 def replace_file(
-    path: Path, data: bytes, *, like: Path | None = None, is_new: bool = False, suffix: str = ".new"
+    path: Path,
+    data: bytes,
+    *,
+    like: Path | None = None,
+    is_new: bool = False,
+    suffix: str = ".new",
+    may_change_owner: bool = False,
 ) -> None:
     """Write a small file atomically and durably, with mode 0600, or with the owner and mode of `like`.
 
     If it `is_new`, an existing file raises FileExistsError. It is prepared under its name plus `suffix`.
+
+    A user who cannot give it that owner and group gets PermissionError, because a service could lose access to the
+    file. With `may_change_owner`, which is for files in a data directory, such a user becomes its owner instead.
     """
     fresh = path.with_name(path.name + suffix)
     fresh.unlink(missing_ok=True)
     with closing(PartFile(fresh, path)) as part:
         if like is not None:
             model = like.stat()
-            _copy_access(model, part.file.fileno())
+            if may_change_owner:
+                _copy_access(model, part.file.fileno())
+            else:
+                os.fchown(part.file.fileno(), model.st_uid, model.st_gid)
+                os.fchmod(part.file.fileno(), stat.S_IMODE(model.st_mode))
         part.file.write(data)
         part.keep(is_new=is_new)
 

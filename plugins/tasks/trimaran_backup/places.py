@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from trimaran.hooks.loader import make_options
+from trimaran.node import read_identity
 from trimaran_backup import trimaran_tasks
 from trimaran_backup.claims import Root
 from trimaran_backup.destination import listing
@@ -26,8 +27,10 @@ def place_of(options: Mapping[str, Any]) -> tuple[str, bool]:
         return "", parsed.restore
 
 
-def has_other_cluster(url: str, cluster_id: int) -> bool:
-    """Whether another store or cluster has written to the archive. Raises ArchiveError."""
+def has_other_cluster(url: str, data_dir: Path) -> bool:
+    """Whether a store or cluster other than the directory's has written to the archive. Raises ArchiveError, StorageError."""
+    identity = read_identity(data_dir)
+    cluster_id = identity.cluster if identity else 0
     root = Root(listing(open_destination(url)))
     return any(folder.cluster_id != cluster_id for folder in root.folders.values())
 

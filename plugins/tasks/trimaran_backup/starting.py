@@ -43,7 +43,7 @@ from trimaran_backup.latest import LatestFolder, latest_folder, require_no_backu
 from trimaran_backup.launcher import Launcher
 from trimaran_backup.options import BackupOptions
 from trimaran_backup.ownership import DISPLACED, Ownership
-from trimaran_backup.places import place_of
+from trimaran_backup.places import has_other_cluster, place_of
 from trimaran_backup.recovery import RestoredPoint, restore_archive
 from trimaran_backup.staging import staged
 from trimaran_backup.standby import Standby, standby_reason
@@ -483,8 +483,7 @@ def restore_if_needed(
     _require_alone(config, plugins)
     try:
         if is_used(config.data_dir):
-            belongings, place = read_belongings(config.data_dir), str(open_destination(url))
-            if belongings.is_originals(place) or belongings.may_be_originals(place):
+            if _is_originals_archive(str(open_destination(url)), config.data_dir):
                 adopt(config.data_dir)
             return None
         check_no_failed_restore(config.data_dir)
@@ -504,6 +503,20 @@ def restore_if_needed(
         return found._replace(problems=[*problems, *found.problems])
     except (ArchiveError, RestoreError, OSError) as error:
         raise StorageError(f"cannot restore the backup into {config.data_dir}: {error}") from error
+
+
+def _is_originals_archive(place: str, data_dir: Path) -> bool:
+    """Whether the directory is known to be a copy or a restore with its original's backup. Blocks.
+
+    An empty archive may be a trial's own, so it is no reason to give the trial its original's places.
+    """
+    belongings = read_belongings(data_dir)
+    if not belongings.may_be_originals(place):
+        return belongings.is_originals(place)
+    try:
+        return has_other_cluster(place, data_dir)
+    except ArchiveError:  # there is nothing to restore, and the store's start checks the archive again
+        return False
 
 
 def _refuse_clear_text(latest: LatestFolder, config: NodeConfig, plugins: Plugins, key_file: Path | None) -> None:

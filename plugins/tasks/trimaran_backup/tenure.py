@@ -97,6 +97,6 @@ def write_tenure(data_dir: Path, tenure: Tenure) -> None:
     fields = tenure._asdict()
     fields[_FOLDER_KEY] = fields.pop("folder_id")
     try:
-        replace_file(data_dir / FILE, json.dumps(fields).encode(), like=data_dir / "format")
+        replace_file(data_dir / FILE, json.dumps(fields).encode(), like=data_dir / "format", may_change_owner=True)
     except OSError as error:
         raise StorageError(f"cannot write {data_dir / FILE}: {error}") from error

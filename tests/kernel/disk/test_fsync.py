@@ -110,7 +110,7 @@ def of_another_group(monkeypatch: pytest.MonkeyPatch) -> Mock:
 
 def test_user_who_cannot_keep_a_files_group_gives_its_own_no_access(tmp_path, monkeypatch, of_another_group):
     monkeypatch.setattr(os, "geteuid", lambda: 1000)
-    replace_file(path := tmp_path / "file", b"new", like=of_another_group)
+    replace_file(path := tmp_path / "file", b"new", like=of_another_group, may_change_owner=True)
     assert (path.read_bytes(), stat.S_IMODE(path.stat().st_mode)) == (b"new", 0o604)
 
 
@@ -118,5 +118,5 @@ def test_root_that_cannot_keep_a_files_group_leaves_the_file(tmp_path, monkeypat
     monkeypatch.setattr(os, "geteuid", lambda: 0)
     (path := tmp_path / "file").write_bytes(b"old")
     with pytest.raises(PermissionError):
-        replace_file(path, b"new", like=of_another_group)
+        replace_file(path, b"new", like=of_another_group, may_change_owner=True)
     assert (path.read_bytes(), os.listdir(tmp_path)) == (b"old", ["file"])

@@ -1,6 +1,7 @@
 """Who may read a key file, and how one is written."""
 
 import os
+from unittest.mock import Mock
 
 import pytest
 
@@ -32,3 +33,15 @@ def test_new_key_replaces_no_file(tmp_path, monkeypatch, has_links):
     with pytest.raises(FileExistsError):
         write_private(tmp_path / "key", b"second", is_new=True)
     assert {path.name: path.read_bytes() for path in tmp_path.iterdir()} == {"key": b"first", "key.new": b"next"}
+
+
+@pytest.mark.parametrize(("uid_offset", "gid_offset"), [(1, 0), (0, 1)], ids=["owner", "group"])
+def test_key_is_not_replaced_if_its_service_would_lose_access(tmp_path, monkeypatch, uid_offset, gid_offset):
+    write_private(key := tmp_path / "key", b"old")
+    own = key.stat()
+    status = Mock(st_mode=0o640, st_uid=own.st_uid + uid_offset, st_gid=own.st_gid + gid_offset)
+    monkeypatch.setattr(os, "geteuid", lambda: 1000)
+    monkeypatch.setattr(os, "fchown", Mock(side_effect=PermissionError))
+    with pytest.raises(PermissionError):
+        write_private(key, b"new", like=Mock(stat=lambda: status))
+    assert (key.read_bytes(), os.listdir(tmp_path)) == (b"old", ["key"])

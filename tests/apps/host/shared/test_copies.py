@@ -231,6 +231,12 @@ def test_relative_place_is_refused_from_another_folder(tmp_path, opening, settin
     assert not list(tmp_path.iterdir())
 
 
+def test_error_for_a_relative_place_advises_no_path_in_the_wrong_folder(tmp_path):
+    text = refusal(tmp_path / "app/data", audit_log="audit.log")
+    assert "If the store already uses one, pass the absolute path of that one" in text
+    assert str(tmp_path) not in text
+
+
 def test_server_refuses_a_relative_place_from_another_folder():
     assert "make it absolute" in cli("serve", "--data-dir=app/data", "--audit-log=audit.log", exit_code=2).output
 
@@ -278,6 +284,54 @@ def test_if_needed_adopts_a_directory_that_was_restored_by_hand():
     assert current_keys() == ["a", "b"]
 
 
+@pytest.mark.parametrize("url", ["empty", "unlistable"])
+@pytest.mark.parametrize("how", ["archive", "salvage"])
+def test_if_needed_with_another_url_does_not_adopt_a_trial(how, url):
+    put("data", "a", **BOTH)
+    restore(how)
+    Path("empty").mkdir()
+    Path("unlistable").touch()
+    assert "nothing to restore" in cli("snapshot", "restore", url, "--if-needed", "--data-dir", "restored").output
+    assert "give this one another backup_url and audit_log" in refusal("restored", **BOTH)
+
+
+def test_restore_with_a_backup_of_its_own_does_not_adopt_the_audit_log():
+    put("data", "a", **BOTH)
+    restore("archive")
+    Path("other").mkdir()
+    assert "another audit_log." in refusal("restored", audit_log="audit.log", backup_url="other", backup_restore=True)
+
+
+def test_restore_with_backup_restore_starts_if_the_check_cannot_list_the_archive(monkeypatch):
+    put("data", "a", **BOTH)
+    restore("archive")
+    monkeypatch.setattr("trimaran_backup.places.listing", Mock(side_effect=ArchiveError("down")))
+    put("restored", "b", **BOTH, backup_restore=True)
+    assert current_keys() == ["a", "b"]
+
+
+@pytest.mark.parametrize("restores", [False, True])
+def test_copy_of_an_adopted_restore_stays_a_copy_with_places_of_its_own(restores):
+    put("data", "a", **BOTH)
+    restore("archive", "--adopt")
+    shutil.copytree("restored", "copy")
+    Path("other").mkdir()
+    for key in "bc":
+        put("copy", key, backup_url="other", audit_log="other.log", backup_restore=restores)
+    assert "give this one another backup_url and audit_log" in refusal("copy", **BOTH)
+
+
+@pytest.mark.parametrize("way", ["variable", "backup_restore"])
+def test_copy_of_an_adopted_restore_becomes_the_original_if_its_start_adopts_it(monkeypatch, way):
+    put("data", "a", **BOTH)
+    restore("archive", "--adopt")
+    shutil.copytree("restored", "copy")
+    if way == "variable":
+        monkeypatch.setenv("TRIMARAN_ADOPT", "copy")
+    put("copy", "b", **BOTH, backup_restore=way == "backup_restore")
+    assert belongings.read_belongings(Path("copy")).origin is belongings.Origin.ORIGINAL
+
+
 def test_store_that_is_set_aside_counts_as_a_copy():
     put("data", "a", **BOTH)
     with swapping.beside(Path("data"), "old") as (new, _):
@@ -313,3 +367,14 @@ def test_refused_start_does_not_lock_commands_out_of_a_restore():
     restore("archive")
     refusal("restored", open_store_blocking, backup_url="backup")
     assert cli("--endpoints", "./restored", "get", "a").stdout.startswith("a")
+
+
+@pytest.mark.long
+def test_commands_need_the_record_of_a_restore_whose_program_has_run():
+    put("data", "a", backup_url="backup")
+    restore("archive")
+    policy = Path("policy.toml").absolute()
+    policy.write_text("[roles.app]\nembedded = true\nadmin = true")
+    open_store_blocking("restored", authorization="policy", policy_file=policy).close()
+    Path("restored/trimaran.settings").unlink()
+    assert "no current trimaran.settings" in cli("--endpoints", "./restored", "get", "a", exit_code=1).output

@@ -8,12 +8,14 @@ from tests.apps.cli.s3_server import BUCKET, serving_s3
 from tests.apps.host.shared.hosts import holding, hosts, until
 from tests.plugins.tasks.backup.live import cli
 from trimaran import open_node_blocking, open_store_blocking
+from trimaran.member.base.config import AutoCompactionMode
 from trimaran_backup.errors import ArchiveError
 from trimaran_backup.places import check_writable
 from trimaran_host.backup_failures import BackupFailures
 from trimaran_host.shared.decision import Facts, OwnState, Role, Step, decide
 from trimaran_host.shared.run_directory import RunDirectory
 from trimaran_host.shared.terms import Terms
+from trimaran_settings.limits import Limits
 
 WRONG_SECRET = ["env", "AWS_SECRET_ACCESS_KEY=wrong"]
 
@@ -72,6 +74,44 @@ def test_application_with_a_limit_replaces_a_failing_host_that_lacks_it(setting,
     facts = Facts(clients, has_host=True, terms=script, is_served=True, failed_environments=failed)
     me = OwnState(Role.CONNECTED_PROGRAM, own, has_entry=True, environment="b")
     assert (decide(facts, me) is Step.SUCCEED) == takes_over
+    assert decide(facts, me._replace(role=Role.SUCCESSOR, tightens_limits=True)) is Step.EXIT
+
+
+@pytest.mark.long
+@pytest.mark.usefixtures("s3")
+def test_only_a_process_whose_limits_are_no_tighter_replaces_a_failing_host(tmp_path):
+    data, url = tmp_path / "data", f"s3://{BUCKET}/shop/"
+    settings = {"backup_url": url, "quota_backend_bytes": 10**8, "auto_compaction_retention": 0, "open_timeout_s": 120}
+    open_node_blocking(data_dir=data, backup_url=url).close()
+    with holding(f"store = trimaran.open_store_blocking('data', **{settings!r})", tmp_path, WRONG_SECRET):
+        with open_store_blocking(data, backup_url=url, quota_backend_bytes=10**6, auto_compaction_retention="1h"):
+            until(lambda: "taking over" in RunDirectory(data).log.read_text())
+            assert "not taking over: this process has a smaller quota" in RunDirectory(data).log.read_text()
+            assert len(hosts(data)) == 1
+        with open_store_blocking(data, backup_url=url, quota_backend_bytes=10**9):  # it inherits the retention
+            until(lambda: len(hosts(data)) == 2)
+
+
+@pytest.mark.parametrize(
+    ("tight", "loose"),
+    [
+        (Limits(quota=10**6), Limits()),
+        (Limits(), Limits(quota=10**10)),
+        (Limits(quota=10**10), Limits(quota=-1)),
+        (Limits(retention=60), Limits(retention=3600)),
+        (Limits(retention=60), Limits()),
+        (Limits(), Limits(keeps_history=True)),
+        (Limits(), Limits(drops_when_full=False)),
+    ],
+)
+def test_tighter_limits_are_recognized(tight, loose):
+    assert tight.is_tighter_than(loose)
+    assert not loose.is_tighter_than(tight)
+    assert not tight.is_tighter_than(tight)
+
+
+def test_retention_in_another_unit_counts_as_tighter():
+    assert Limits(retention=10**6, mode=AutoCompactionMode.REVISION).is_tighter_than(Limits(retention=60))
 
 
 def test_archive_without_the_stores_claim_is_no_reason_to_take_over(tmp_path):

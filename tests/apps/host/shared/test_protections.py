@@ -492,7 +492,9 @@ def test_older_record_loses_no_history_that_its_limits_kept(tmp_path, settings, 
     assert recorded().settings == given.settings
 
 
-@pytest.mark.parametrize(("quota", "is_required"), [(10**7, False), (2 * 1024**3, False), (2 * 1024**3 + 1, True)])
+@pytest.mark.parametrize(
+    ("quota", "is_required"), [(10**7, False), (2 * 1024**3, False), (2 * 1024**3 + 1, True), (-1, True)]
+)
 def test_rollback_to_0_9_requires_only_a_quota_above_the_default(quota, is_required):
     """0.9 refuses to start without each keyword in `limits`. With its default quota, it would drop history."""
     recorded(quota_backend_bytes=quota)
