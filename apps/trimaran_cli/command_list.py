@@ -37,7 +37,7 @@ GROUPS: Final = {
         ),
         Command(
             "dead-letter",
-            "List and requeue the dead letters of a work queue.",
+            "List, requeue and discard the dead letters of a work queue.",
             "trimaran_cli.ctl.dead_letter:dead_letter",
         ),
     ),

@@ -115,14 +115,17 @@ class _PeriodicJob(_Declared, BlockingPeriodicJob):
 
 
 class DeclaredConsumer(_Declared, BlockingConsumer):
-    def __init__(self, queue: WorkQueue, function: Callable[[BlockingJob], object]) -> None:
+    def __init__(
+        self, queue: WorkQueue, function: Callable[[BlockingJob], object], idle_timeout_s: float | timedelta | None
+    ) -> None:
         check_consumer(function)
         self.queue, self.function, self._name = queue, function, queue._name
+        self._idle_timeout_s = idle_timeout_s
         self._running: BlockingConsumer | None = None
         PROJECT.declare(self, self._start)
 
     def _start(self) -> None:
-        self._running = self.queue._real().consume(self.function)
+        self._running = self.queue._real().consume(self.function, idle_timeout_s=self._idle_timeout_s)
 
     def _real(self) -> BlockingConsumer | None:
         return self._running
@@ -131,7 +134,9 @@ class DeclaredConsumer(_Declared, BlockingConsumer):
 class WorkQueue(_Lazy, BlockingWorkQueue):
     """The result of `store.work_queue`: a blocking work queue that also has `enqueue_on_commit`."""
 
-    def consume(self, function: Callable[[BlockingJob], object]) -> BlockingConsumer:
+    def consume(
+        self, function: Callable[[BlockingJob], object], *, idle_timeout_s: float | timedelta | None = None
+    ) -> BlockingConsumer:
         """Declare a consumer, which calls `function` with one job at a time, in the processes that call `start`.
 
         >>> from trimaran_django import store
@@ -141,7 +146,7 @@ class WorkQueue(_Lazy, BlockingWorkQueue):
         Do this in a module that your `AppConfig.ready()` imports. A job is finished when the function
         returns, and is retried if it raises an exception.
         """
-        return DeclaredConsumer(self, function)
+        return DeclaredConsumer(self, function, idle_timeout_s)
 
     def enqueue_on_commit(self, value: bytes, *, delay_s: float | timedelta = 0, using: str | None = None) -> None:
         """Add a job when the database's transaction commits; outside a transaction, immediately. A rollback adds none.
@@ -182,8 +187,8 @@ class Store(_Lazy, BlockingClient):
     ...     store.increment("reports")
     1
 
-    It opens at its first call, with the arguments in `settings.TRIMARAN`. Making a view, lock, queue,
-    election, live value or periodic job opens nothing, so you can do that when a module is imported.
+    It opens at its first call, with the arguments in `settings.TRIMARAN`. Making a view, lock, semaphore,
+    queue, election, live value or periodic job opens nothing, so you can do that when a module is imported.
     """
 
     def work_queue(self, name: KeyLike, **options: Unpack[WorkQueueOptions]) -> WorkQueue:
@@ -201,6 +206,7 @@ class Store(_Lazy, BlockingClient):
     if not TYPE_CHECKING:  # they have the signatures of the base class
         typed = _deriving(BlockingClient.typed, _CodecView)
         lock = _deriving(BlockingClient.lock, BlockingLock)
+        semaphore = _deriving(BlockingClient.semaphore, BlockingLock)
         election = _deriving(BlockingClient.election, BlockingElection)
         queue = _deriving(BlockingClient.queue, BlockingQueue)
         priority_queue = _deriving(BlockingClient.priority_queue, BlockingPriorityQueue)

@@ -261,7 +261,7 @@ class BaseClient(Named):
             value: bytes. For text or objects, use `typed`.
             lease: the ID of a lease, with whose end the key is deleted. The default, 0, means none.
             prev_kv: return the replaced KeyValue in the result.
-            ttl_s: delete the key after this many whole seconds. A later put replaces the expiry, and
+            ttl_s: delete the key after this many seconds. A later put replaces the expiry, and
                 without `ttl_s` removes it. The key gets a lease of its own, and the one from an earlier
                 `ttl_s` is revoked, unless it has other keys.
 
@@ -596,7 +596,7 @@ class BaseClient(Named):
         With an async store, use `async with`.
 
         Args:
-            ttl_s: the lease ends if it is not renewed for this many whole seconds. `lease.lost` is then
+            ttl_s: the lease ends if it is not renewed for this many seconds. `lease.lost` is then
                 true.
             lease_id: the new lease's ID. By default, a random one is chosen.
             revoke: if False, the lease is left to expire after the block, instead of ending with it.
@@ -606,7 +606,7 @@ class BaseClient(Named):
         return HeldLease(self.backend, ttl_s, lease_id, revoke=revoke)
 
     async def lease_grant(self, ttl_s: int | timedelta, *, lease_id: int = 0) -> LeaseGrant:
-        """Create a lease that ends after `ttl_s` whole seconds, unless you call `lease_renew`. `lease` does that for you.
+        """Create a lease that ends after `ttl_s` seconds, unless you call `lease_renew`. `lease` does that for you.
 
         >>> lease = store.lease_grant(60)
         >>> _ = store.put("offers/1", b"tea", lease=lease.id), store.put("offers/2", b"cake", lease=lease.id)

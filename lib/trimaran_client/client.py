@@ -6,7 +6,6 @@ They share a module because each refers to the other.
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import nullcontext
 from datetime import timedelta
 from types import EllipsisType
 from typing import TypeVar, Unpack
@@ -17,7 +16,6 @@ from trimaran_client.keys.namespace import NamespaceBackend
 from trimaran_client.locks.election import Election
 from trimaran_client.locks.lock import Lock
 from trimaran_client.locks.mutex import Mutex
-from trimaran_client.locks.semaphore import Permit
 from trimaran_client.locks.session import TTL_S, BaseSession, SessionClient
 from trimaran_client.periodic.job import PeriodicJob
 from trimaran_client.periodic.schedule import NextTime
@@ -103,7 +101,7 @@ class Client(SessionClient):
         With an async store, use `async with`. For a single lock, `lock` is simpler.
 
         Args:
-            ttl_s: the session is lost if it cannot be renewed for this many whole seconds, 60 by default.
+            ttl_s: the session is lost if it cannot be renewed for this many seconds, 60 by default.
             lease_id: use this existing lease, with its TTL. Entering raises LeaseNotFound if it has ended.
         """
         return Session(self, ttl_s=ttl_s, lease_id=lease_id)
@@ -149,19 +147,25 @@ class Client(SessionClient):
         return Lock(self, name, ttl_s=ttl_s, timeout_s=timeout_s, label=label)
 
     def semaphore(
-        self, name: KeyLike, limit: int, *, ttl_s: int | timedelta = TTL_S, timeout_s: float | timedelta | None = None
-    ) -> Permit:
-        """Hold one of `limit` permits during a block, so that at most `limit` such blocks run at a time.
+        self,
+        name: KeyLike,
+        limit: int,
+        *,
+        ttl_s: int | timedelta = TTL_S,
+        timeout_s: float | timedelta | None = None,
+        label: str | None = None,
+    ) -> Lock:
+        """Return a lock that up to `limit` processes, threads or tasks can hold at a time.
 
-        >>> with store.semaphore("locks/exports", 2), store.semaphore("locks/exports", 2):
+        >>> exports = store.semaphore("locks/exports", 2)
+        >>> with exports, exports:
         ...     print("two exports are running")
         two exports are running
 
-        With an async store, use `async with`. All users of a name must pass the same limit. `ttl_s` and
-        `timeout_s` are as for `lock`. The block's value has a lock's `held`, `fencing_token`, `key`, `lost`,
-        `check`, `wait_lost` and `cancel_on_loss`. Entering raises TimeoutError after `timeout_s`.
+        All users of a name must pass the same limit. Its other options, its methods and its errors are
+        those of `lock`.
         """
-        return Permit(self.backend, Session(self, ttl_s=ttl_s), name, limit, timeout_s)
+        return Lock(self, name, ttl_s=ttl_s, timeout_s=timeout_s, label=label, limit=limit)
 
     def election(self, name: KeyLike) -> Election:
         """Return an election, which makes one of several processes the leader, and tells the others which one it is.
@@ -265,7 +269,8 @@ class Client(SessionClient):
             attempts_max: after this many deliveries, a job becomes a dead letter. By default, it is retried
                 for ever.
             stop_timeout_s: how long a stop waits for a job in progress. By default, closing waits 5 s, and
-                a consumer's `stop` has no limit.
+                a consumer's `stop` has no limit. A job that a stop interrupts loses no attempt.
+            time_limit_s: a job that takes longer fails, and becomes `lost`. By default, there is no limit.
 
         Raises ValueError for an invalid option.
         """
@@ -298,9 +303,11 @@ class Session(BaseSession):
         """
         return Mutex(self, name, label=label)
 
-    def semaphore(self, name: KeyLike, limit: int, *, timeout_s: float | timedelta | None = None) -> Permit:
-        """Like `store.semaphore`, on this session's lease. A session may hold several permits."""
-        return Permit(self.client.backend, nullcontext(self), name, limit, timeout_s)
+    def semaphore(
+        self, name: KeyLike, limit: int, *, timeout_s: float | timedelta | None = None, label: str | None = None
+    ) -> Mutex:
+        """Return one permit of `store.semaphore`, on this session's lease. A session may hold several."""
+        return Mutex(self, name, label=label, limit=limit, timeout_s=timeout_s)
 
     def election(self, name: KeyLike) -> Election:
         """Like `store.election`, but its campaigns use this session's lease."""

@@ -189,7 +189,7 @@ def test_client_takes_clocks_and_randomness_from_its_system() -> None:
 def test_client_uses_no_private_name_of_another_module() -> None:
     """A subclass may use those of its bases, through `self`. frames.md and the comments explain those of libraries."""
     of_libraries = {"_get_running_loop", "_unregister_task", "_register_atexit", "_getframe", "_ki_protected"}
-    of_libraries |= {"_cancelled_caught", "_from_testcase", "_replace", "_asdict", "_fields", "_make"}
+    of_libraries |= {"_cancelled_caught", "_bootstrap", "_from_testcase", "_replace", "_asdict", "_fields", "_make"}
     found = []
     for path in PACKAGES["trimaran_client"].rglob("*.py"):
         nodes = list(ast.walk(ast.parse(path.read_text())))

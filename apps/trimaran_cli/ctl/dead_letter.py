@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
+
 import click
 
 from trimaran_cli.ctl.exits import Failed, bad_args
@@ -39,17 +41,29 @@ def _row(letter: DeadLetter) -> Row:
 @command("requeue", words="QUEUE ID")
 def requeue(settings: Settings, words: tuple[str, ...]) -> None:
     """Return the dead letter ID to QUEUE, to start again at attempt 1."""
+    _change_letter(settings, words, WorkQueue.requeue, "requeued")
+
+
+@command("discard", words="QUEUE ID")
+def discard(settings: Settings, words: tuple[str, ...]) -> None:
+    """Delete the dead letter ID of QUEUE."""
+    _change_letter(settings, words, WorkQueue.discard, "discarded")
+
+
+def _change_letter(
+    settings: Settings, words: tuple[str, ...], change: Callable[[WorkQueue, str], Awaitable[bool]], done: str
+) -> None:
     if len(words) != 2:
-        bad_args("dead-letter requeue needs two arguments: the name of a queue, and the ID of a dead letter")
+        bad_args(f"dead-letter {change.__name__} needs two arguments: the name of a queue, and the ID of a dead letter")
     if settings.write_out not in ("simple", "json"):
         raise unsupported(settings.write_out)
     name, job_id = words
-    if not run(for_stored_values(settings), lambda client: WorkQueue(client, key_bytes(name)).requeue(job_id)):
+    if not run(for_stored_values(settings), lambda client: change(WorkQueue(client, key_bytes(name)), job_id)):
         message = f"queue {printable(name)} has no dead letter {printable(job_id)}"
         raise Failed(message, next_step="list the IDs: trimaran dead-letter list QUEUE")
-    emit([json_line({"requeued": job_id}) if settings.write_out == "json" else f"job {printable(job_id)} requeued"])
+    emit([json_line({done: job_id}) if settings.write_out == "json" else f"job {printable(job_id)} {done}"])
 
 
-@click.group("dead-letter", cls=CtlGroup, commands=[list_, requeue])
+@click.group("dead-letter", cls=CtlGroup, commands=[list_, requeue, discard])
 def dead_letter() -> None:
-    """List and requeue the dead letters of a work queue."""
+    """List, requeue and discard the dead letters of a work queue."""

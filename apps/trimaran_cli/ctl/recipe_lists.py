@@ -12,7 +12,7 @@ from trimaran_cli.ctl.rows import limit_option, list_rows
 @command("locks", words="[PREFIX]")
 @limit_option
 def locks(settings: Settings, words: tuple[str, ...], limit: int) -> None:
-    """List the locks and elections under PREFIX: each holder, and then its waiters in order.
+    """List the locks, semaphores and elections under PREFIX: the holders of each, and then its waiters in order.
 
     The holder of an election is its leader, and the label is the candidate's value.
     """
@@ -33,11 +33,13 @@ def periodic(settings: Settings, words: tuple[str, ...], limit: int) -> None:
 @command("queues", words="[PREFIX]")
 @limit_option
 def queues(settings: Settings, words: tuple[str, ...], limit: int) -> None:
-    """List the queues under PREFIX, with their depth and their number of dead letters.
+    """List the queues under PREFIX, with their jobs by state, and the last error of a failing job.
 
-    The depth includes jobs that are delayed or that a consumer has taken, but no dead letters.
+    The depth is the sum of the ready, the scheduled and the taken (running) jobs. AGE_S is how many seconds the oldest
+    ready job has waited. FAILING counts the jobs that have failed, and will be tried again.
     """
-    prefix, fields = _prefix(words), ("name", "kind", "depth", "taken", "dead")
+    prefix = _prefix(words)
+    fields = ("name", "kind", "depth", "taken", "dead", "ready", "scheduled", "age_s", "failing", "error")
     list_rows(settings, "queues", fields, limit, lambda client, most: RecipeScan(client, prefix, most).queues())
 
 

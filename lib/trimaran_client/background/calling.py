@@ -10,18 +10,27 @@ from contextlib import contextmanager
 from itertools import pairwise
 from traceback import walk_tb
 from types import FrameType
+from typing import Any, Final
 
 import anyio
 import anyio.to_thread
 
 from trimaran.failures import failures_of
 from trimaran_client.background.databases import clean_connections, with_clean_connections
+from trimaran_client.background.pools import is_importing_in_child
 from trimaran_client.data.kinds import is_generator_function
 from trimaran_client.locks.inner_claim import InnerClaim
+from trimaran_client.process.caught import Caught
+from trimaran_client.process.shared_loop import shared_loop
+
+_LOSS_POLL_S: Final = 0.1
 
 
 class JobFunction:
-    """Calls a job's function; with `has_own_loop`, an async one under asyncio in its thread. Raises TypeError."""
+    """Calls a job's function; with `has_own_loop`, an async one in the shared asyncio loop. Raises TypeError.
+
+    Make it in the thread that starts the job, whose stack shows whether an import does that.
+    """
 
     def __init__(self, function: Callable[..., object], *, has_own_loop: bool, is_consumer: bool = False) -> None:
         if is_consumer:
@@ -30,6 +39,8 @@ class JobFunction:
             raise TypeError(f"a periodic job needs an ordinary or async function, got {function!r}")
         self._function = function
         self.has_own_loop = has_own_loop
+        self.is_async = inspect.iscoroutinefunction(function)
+        self.is_imported_by_child = is_importing_in_child()
         self.is_in_thread = False
         self._takes_argument = is_consumer or not _accepts(function)
         if self._takes_argument and not _accepts(function, None):
@@ -38,15 +49,16 @@ class JobFunction:
     async def call(self, claim: InnerClaim, argument: object, *, may_leave_thread: bool = False) -> None:
         """Run the function. A thread cannot be cancelled, so a cancellation waits, unless `may_leave_thread`."""
         arguments = [argument] if self._takes_argument else []
-        if inspect.iscoroutinefunction(self._function) and not self.has_own_loop:
+        if self.is_async and not self.has_own_loop:
             claim.check()
             result: object = self._function(*arguments)
         else:
             self.is_in_thread, limiter = True, anyio.CapacityLimiter(1)
-            [result] = await anyio.to_thread.run_sync(
+            caught = await anyio.to_thread.run_sync(
                 self._in_thread, claim, arguments, abandon_on_cancel=may_leave_thread, limiter=limiter
             )
             self.is_in_thread = False
+            result = caught.take()
         if inspect.isawaitable(result):
             with claim.cancel_on_loss(), _ending_only_the_run(SystemExit):
                 try:
@@ -56,15 +68,17 @@ class JobFunction:
                         raise
                     raise failures_of(exits)[0] from group
 
-    def _in_thread(self, claim: InnerClaim, arguments: list[object]) -> list[object]:
-        """Call the function, and return its result in a list, because trio rejects a coroutine from a thread."""
-        claim.check()
-        with clean_connections(), _ending_only_the_run(BaseException):
-            result = self._function(*arguments)
-            if self.has_own_loop and inspect.isawaitable(result):
-                result = asyncio.run(_until_lost(claim, result))
-            return [result]
-        return [None]
+    def _in_thread(self, claim: InnerClaim, arguments: list[object]) -> Caught:
+        """Trio would reject a coroutine as a thread's result, and would keep an exception in a cycle of its frames."""
+        with Caught() as caught:
+            claim.check()
+            with clean_connections(), _ending_only_the_run(BaseException):
+                result = self._function(*arguments)
+                if self.has_own_loop and inspect.isawaitable(result):
+                    shared_loop().run(_until_lost(claim, result))
+                else:
+                    caught.result = result
+        return caught
 
 
 def check_consumer(function: Callable[..., object]) -> None:
@@ -103,13 +117,23 @@ def _is_handler(frame: FrameType, caller: FrameType) -> bool:
 
 
 async def _until_lost(claim: InnerClaim, call: Awaitable[object]) -> None:
-    """Run the call until the claim is lost. This polls, because the claim's events belong to another loop."""
-    task = asyncio.ensure_future(with_clean_connections(call))
-    while not task.done():
-        await asyncio.wait([task], timeout=0.1)
-        if not task.done() and claim.lost:
-            claim.check()  # `asyncio.run` then cancels the task, and waits for it
-    task.result()
+    """Run the call until the claim is lost."""
+    cancelling = asyncio.create_task(_cancel_when_lost(claim, asyncio.current_task()))
+    try:
+        await with_clean_connections(call)
+    finally:
+        cancelling.cancel()
+        if cancelling.done():
+            claim.check()
+
+
+async def _cancel_when_lost(claim: InnerClaim, task: asyncio.Task[Any] | None) -> None:
+    """This polls, because the claim's events belong to another loop."""
+    assert task is not None
+    await asyncio.sleep(_LOSS_POLL_S)
+    while not claim.lost:  # noqa: ASYNC110
+        await asyncio.sleep(_LOSS_POLL_S)
+    task.cancel()
 
 
 def _accepts(function: Callable[..., object], *arguments: object) -> bool:

@@ -26,7 +26,7 @@ def clean_connections() -> Iterator[None]:
 async def with_clean_connections(call: Awaitable[object]) -> None:
     """Await a run, whose queries get a thread of their own. In the default one, cleaning would close other tasks' cursors.
 
-    This is not a context manager, because `asyncio.run` closes async generators before the run is interrupted.
+    This is not a context manager, because a loop that ends closes async generators before the run is interrupted.
     """
     if not (uses_django() and in_asyncio_task()):  # `sync_to_async` needs asyncio
         await call

@@ -62,6 +62,7 @@ async def wait_until_stopped(handle: Handle, sigterm: Sigterm) -> None:
     worker = handle._workers.get(Process.current)
     if worker is None:
         raise RuntimeError("it was not started in this process, so there is nothing to wait for")
+    worker.is_awaited.set()
     while not (worker.ended.is_set() or sigterm.was_caught):
         with anyio.move_on_after(_SIGNAL_POLL_S):
             await worker.ended.wait()

@@ -18,6 +18,7 @@ import anyio
 
 from trimaran.api.errors import ApiError, NoSpace, PermissionDenied
 from trimaran_client.background.calling import JobFunction
+from trimaran_client.background.pools import is_pool_child
 from trimaran_client.calls.backend import Backend
 from trimaran_client.calls.outage import RETRY_S, is_closed, is_outage
 from trimaran_client.data.wall_clock import CLOCK_POLL_S
@@ -51,6 +52,8 @@ class BaseWorker(ABC):
         self.is_stopping = False
         self._logged = ""
         self.ended = anyio.Event()
+        #: Set by its handle's `wait`.
+        self.is_awaited = anyio.Event()
         self.life = life_of(backend)
         spawn(self._work, Context(), self.interrupt, stage=Stage.FIRST)
         self.life.workers[self] = None
@@ -82,12 +85,22 @@ class BaseWorker(ABC):
     async def _work(self) -> None:
         """Give each run a new task, so that it inherits no context variable or cancellation from the previous one."""
         try:
+            if self._function.is_imported_by_child:
+                await self._while_idle(self._until_wanted)
             while not self.is_stopping:
                 spawn(partial(self._turn, has_run := anyio.Event()), Context(), self.interrupt)
                 await has_run.wait()
         finally:
             del self.life.workers[self]
             self.ended.set()
+
+    async def _until_wanted(self) -> None:
+        """A pool ends its children without notice, so one runs no job merely because it has imported the program."""
+        while (is_in_pool := is_pool_child()) is None and not self.is_awaited.is_set():  # noqa: ASYNC110
+            await anyio.sleep(RETRY_S)
+        if is_in_pool:
+            LOG.info("%s does not run in the child of a process pool, unless that calls its wait()", self._what)
+            await self.is_awaited.wait()
 
     async def _turn(self, has_run: anyio.Event) -> None:
         CURRENT_WORKER.set(self)

@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING, Any, Generic, NoReturn, Protocol, TypeVar
 import anyio
 import trio
 
-from trimaran_client.blocking.waiting import LOSSES, begin, held_back_after_loss, wait_unless_lost
+from trimaran_client.blocking.waiting import begin, held_back_after_loss, losses, wait_unless_lost
 from trimaran_client.life.closed import ClientClosed
 from trimaran_client.life.detached import Missed
 from trimaran_client.life.holders import CALLING_THREAD, Outlasted
@@ -260,7 +260,7 @@ class Entering(GivingManager[B]):
 
     def _new_block(self) -> EnteredBlock[Any]:
         if self._entered:
-            raise RuntimeError("this block was already entered: create a new one, as in `with client.semaphore(...)`")
+            raise RuntimeError("this block was already entered: create a new one, as in `with queue.take()`")
         self._entered = True
         return self._block_type(self._portal, self._make)
 
@@ -284,8 +284,8 @@ class _LossBlock(EnteredBlock[None]):
 
     def __init__(self, portal: Portal[Any], held: Losable) -> None:
         super().__init__(portal, partial(_cancelled_on_loss, held))
-        self._raised_before = LOSSES.raised
-        self._losses = LOSSES.outcomes
+        self._raised_before = losses().raised
+        self._losses = losses().outcomes
 
     def enter(self) -> None:
         super().enter()
@@ -293,7 +293,7 @@ class _LossBlock(EnteredBlock[None]):
 
     def leave(self, body: Body) -> bool:
         self._forget()
-        if body[0] is None and LOSSES.raised == self._raised_before:
+        if body[0] is None and losses().raised == self._raised_before:
             return super().leave(body)  # raises a loss that could not interrupt the thread, because it made no call
         self.abandon()
         return False

@@ -12,7 +12,7 @@ from typing import Any, Generic, TypeVar
 
 import anyio
 
-from trimaran_client.blocking.waiting import LOSSES, begin, raise_if_any_lost, wait_unless_lost
+from trimaran_client.blocking.waiting import begin, losses, raise_if_any_lost, wait_unless_lost
 from trimaran_client.threads.crossing import Outcome, PortalCall
 from trimaran_client.threads.portal import Portal
 
@@ -46,7 +46,7 @@ def call_with(
     """Wait for `call(ask)`. In it, `await ask(argument)` runs `function(argument)` in this thread."""
     asked: Outcome[_Callback[A, R]] = Outcome()
     next_asked = asked
-    losses = tuple(LOSSES.outcomes)
+    outcomes = tuple(losses().outcomes)
 
     async def ask(argument: A) -> R:
         nonlocal next_asked
@@ -54,7 +54,7 @@ def call_with(
         next_asked.succeed(callback)
         next_asked = callback.following
         await callback.done.wait()
-        await raise_if_any_lost(losses)  # the function may have outlasted the lock, so its result must have no effect
+        await raise_if_any_lost(outcomes)  # the function may have outlasted the lock, so its result must have no effect
         return callback.outcome.result()
 
     portal.check_may_wait()

@@ -30,7 +30,7 @@ from trimaran_client.blocking.lock import BlockingLock
 from trimaran_client.blocking.operating import BlockingAuth, BlockingCluster, BlockingMaintenance
 from trimaran_client.blocking.queues import BlockingPriorityQueue, BlockingQueue, BlockingWorkQueue
 from trimaran_client.blocking.routes import RunsOn, thread_for, until
-from trimaran_client.blocking.sessions import BlockingClaim, BlockingElection, BlockingSession
+from trimaran_client.blocking.sessions import BlockingElection, BlockingSession
 from trimaran_client.blocking.typed import BlockingCodecView
 from trimaran_client.blocking.undoing import BlockingHistory, BlockingRevert
 from trimaran_client.blocking.waiting import call_in, may_be_lost
@@ -282,7 +282,6 @@ class BlockingClient(Adapter[Client]):
     # -- recipes; the others are in recipes.py
 
     session = entering(Client.session, BlockingSession)
-    semaphore = entering(Client.semaphore, BlockingClaim)
 
     @same_as(Client.election)
     def election(self, name: KeyLike) -> BlockingElection:
@@ -298,6 +297,19 @@ class BlockingClient(Adapter[Client]):
         label: str | None = None,
     ) -> BlockingLock:
         make = methodcaller("lock", name, ttl_s=ttl_s, timeout_s=timeout_s, label=label)
+        return adapted(BlockingLock, self._binding.view(make, is_direct=True))
+
+    @same_as(Client.semaphore)
+    def semaphore(
+        self,
+        name: KeyLike,
+        limit: int,
+        *,
+        ttl_s: int | timedelta = TTL_S,
+        timeout_s: float | timedelta | None = None,
+        label: str | None = None,
+    ) -> BlockingLock:
+        make = methodcaller("semaphore", name, limit, ttl_s=ttl_s, timeout_s=timeout_s, label=label)
         return adapted(BlockingLock, self._binding.view(make, is_direct=True))
 
     @same_as(Client.periodic)

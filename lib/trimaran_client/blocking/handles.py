@@ -44,7 +44,7 @@ class BlockingConsumer(BlockingHandle[Consumer]):
 
 
 class BlockingPeriodicJob(BlockingHandle[PeriodicJob]):
-    """The result of `store.periodic`. Each run has a worker thread, in which an async function runs under `asyncio.run`."""
+    """The result of `store.periodic`. An ordinary function runs in a worker thread, and an async one in a shared asyncio loop."""
 
     last_run = blocking(PeriodicJob.last_run)
 

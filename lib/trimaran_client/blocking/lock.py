@@ -1,4 +1,4 @@
-"""The lock that a blocking client's `lock` returns. It gives each `with` statement its own block of the async lock.
+"""The lock that a blocking client's `lock` or `semaphore` returns. It gives each `with` statement its own block of the async lock.
 
 direct_locks.py enters and exits that block, and ../locks/open_blocks.py finds the right one when several threads share this object.
 """
@@ -37,6 +37,7 @@ class BlockingLock(GivingManager[BlockingMutex], Adapter[Lock]):
     _hint = "use `with ... as value:` and access it on `value`; `session.lock(...)` has acquire and release"
 
     holder = blocking(Lock.holder)
+    holders = blocking(Lock.holders)
     waiters = blocking(Lock.waiters)
 
     def __call__(self, function: Callable[P, T]) -> Callable[P, T]:

@@ -23,6 +23,7 @@ from trimaran_client.blocking.blocks import Entering
 from trimaran_client.blocking.direct_locks import EnteredClaim
 from trimaran_client.blocking.handles import BlockingConsumer, drain_before_closing
 from trimaran_client.blocking.sessions import ClaimAdapter
+from trimaran_client.blocking.waiting import call_in
 from trimaran_client.client import Client
 from trimaran_client.data.durations import seconds
 from trimaran_client.data.kinds import check_blocking
@@ -31,10 +32,18 @@ from trimaran_client.life.closing import lives_of
 from trimaran_client.life.in_progress import POLL_S, Doer
 from trimaran_client.process.django_connections import check_no_django_transaction
 from trimaran_client.queues.delivery import Delivery
+from trimaran_client.queues.enqueuing import Enqueuing
 from trimaran_client.queues.job import Job
 from trimaran_client.queues.priority_queue import PriorityQueue
 from trimaran_client.queues.queue import Queue
-from trimaran_client.queues.work_queue import JOB_TTL_S, WorkQueue, enqueue_with, source_of, start_consumer
+from trimaran_client.queues.work_queue import (
+    JOB_TTL_S,
+    WorkQueue,
+    checked_once,
+    source_of,
+    start_consumer,
+    start_enqueuing,
+)
 
 
 class BlockingQueue(Adapter[Queue]):
@@ -76,6 +85,7 @@ class BlockingJob(ClaimAdapter[Job]):
         self._run(Job.ack, *ops)
 
     release = releasing(Job.release)
+    defer = releasing(Job.defer)
     wait_lost = blocking(Job.wait_lost)
     check = on_thread(Job.check)
 
@@ -83,6 +93,7 @@ class BlockingJob(ClaimAdapter[Job]):
     value = Forwarded[bytes]()
     attempt = Forwarded[int]()
     is_settled = Forwarded[bool]()
+    is_stopping = Forwarded[bool]()
 
 
 class BlockingWorkQueue(Adapter[WorkQueue]):
@@ -98,6 +109,7 @@ class BlockingWorkQueue(Adapter[WorkQueue]):
         retry_delay_max_s: float | timedelta | None = None,
         attempts_max: int | None = None,
         stop_timeout_s: float | timedelta | None = None,
+        time_limit_s: float | timedelta | None = None,
     ) -> None:
         check_blocking(client)
         make = partial(
@@ -108,13 +120,26 @@ class BlockingWorkQueue(Adapter[WorkQueue]):
             retry_delay_max_s=retry_delay_max_s,
             attempts_max=attempts_max,
             stop_timeout_s=stop_timeout_s,
+            time_limit_s=time_limit_s,
         )
         self._binding = binding_of(client).view(make)
         self._client = client
 
     @same_as(WorkQueue.enqueue)
     def enqueue(self, value: bytes, *, delay_s: float | timedelta = 0) -> str:
-        return call_through(self._client, enqueue_with, source_of(self._inner), value, delay_s)
+        return self._complete(start_enqueuing(self._inner, value, delay_s))
+
+    @same_as(WorkQueue.enqueue_once)
+    def enqueue_once(
+        self, key: KeyLike, value: bytes, *, within_s: float | timedelta, delay_s: float | timedelta = 0
+    ) -> str:
+        queue = self._inner
+        return self._complete(start_enqueuing(queue, value, delay_s, checked_once(queue, key, within_s)))
+
+    def _complete(self, enqueuing: Enqueuing) -> str:
+        if not call_through(self._client, enqueuing.try_once):
+            call_in(self._portal, enqueuing.finish)
+        return enqueuing.job_id.decode()
 
     @same_as(WorkQueue.take)
     def take(self, *, timeout_s: float | timedelta | None = None) -> Entering[BlockingJob]:
@@ -135,7 +160,9 @@ class BlockingWorkQueue(Adapter[WorkQueue]):
         here = binding_of(self._client).current().here
         return Entering(portal, make, BlockingJob, partial(EnteredClaim, here=here))
 
-    def consume(self, function: Callable[[BlockingJob], object]) -> BlockingConsumer:
+    def consume(
+        self, function: Callable[[BlockingJob], object], *, idle_timeout_s: float | timedelta | None = None
+    ) -> BlockingConsumer:
         """Add a consumer, which calls `function` with one job at a time, in the background.
 
         >>> import queue
@@ -148,20 +175,24 @@ class BlockingWorkQueue(Adapter[WorkQueue]):
 
         Each call is the body of a `take` block: a job is finished when the function returns, and is retried
         if it raises. The consumer logs errors, and continues until `stop` or until the store closes. It
-        does not keep its program running: end a script with `consumer.wait()`.
+        does not keep its program running: end a script with `consumer.wait()`. With `idle_timeout_s`, it stops
+        once no job has been ready for that long: pass 0 to work off a queue, and then end.
 
-        Each job runs in a worker thread. An async function runs there under asyncio.
+        An ordinary function runs in a worker thread. All async ones share one lasting asyncio loop.
         """
         called = JobFunction(function, has_own_loop=True, is_consumer=True)
         portal = self._portal
         source = source_of(self._inner)
         drain_before_closing(portal, source.client.backend)
         portal.keep_open()
-        consumer = run_on_thread(portal, partial(start_consumer, source, called, partial(BlockingJob, portal)))
+        adapt = partial(BlockingJob, portal)
+        consumer = run_on_thread(portal, partial(start_consumer, source, called, adapt, idle_timeout_s))
         return BlockingConsumer(portal, consumer)
 
     enqueue_op = on_thread(WorkQueue.enqueue_op)
     count = blocking(WorkQueue.count)
+    stats = blocking(WorkQueue.stats)
+    cancel = blocking(WorkQueue.cancel)
     dead_letters = blocking(WorkQueue.dead_letters)
     requeue = blocking(WorkQueue.requeue)
     discard = blocking(WorkQueue.discard)

@@ -9,39 +9,55 @@ from __future__ import annotations
 import threading
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any, Final, TypeVar
+from weakref import WeakKeyDictionary
 
 import trio
 
 from trimaran.clock import monotonic
+from trimaran_client.process.shared_loop import SHARED_RUN, SharedRun, blocking_s_max
 from trimaran_client.threads.crossing import Outcome, PortalCall, wait_any
 from trimaran_client.threads.portal import Portal
 
 T = TypeVar("T")
 
 
-class _Losses(threading.local):
-    """The `cancel_on_loss` blocks of this thread, the outermost first: each fails when its loss happens."""
+class Losses:
+    """The `cancel_on_loss` blocks of one caller, the outermost first: each fails when its loss happens."""
 
     def __init__(self) -> None:
         self.outcomes: list[Outcome[Any]] = []
-        #: How often a loss was raised in this thread.
+        #: How often a loss was raised for this caller.
         self.raised = 0
 
 
-LOSSES = _Losses()
+class _Thread(threading.local):
+    def __init__(self) -> None:
+        self.losses = Losses()
+
+
+_THREAD: Final = _Thread()
+_OF_RUNS: Final[WeakKeyDictionary[SharedRun, Losses]] = WeakKeyDictionary()
+
+
+def losses() -> Losses:
+    """Those of this thread. The async jobs that share a thread each have their own."""
+    run = SHARED_RUN.get()
+    if run is None:
+        return _THREAD.losses
+    return _OF_RUNS.setdefault(run, Losses())
 
 
 def may_be_lost() -> bool:
     """Whether this thread is in a `cancel_on_loss` block."""
-    return bool(LOSSES.outcomes)
+    return bool(losses().outcomes)
 
 
 def raise_if_lost() -> None:
     """Raise the loss error if a `cancel_on_loss` block of this thread has ended."""
-    for loss in LOSSES.outcomes:
+    for loss in losses().outcomes:
         if loss.error is not None:
-            LOSSES.raised += 1
+            losses().raised += 1
             raise loss.error
 
 
@@ -84,34 +100,46 @@ def held_back_after_loss(call: PortalCall[T]) -> PortalCall[T]:
     A loss wakes its waiters before its `cancel_on_loss` blocks have ended. So a thread can see `wait_lost` return, and pass
     the check in `begin`.
     """
-    if LOSSES.outcomes and not call.is_clean_up:
-        call.function = partial(_unless_lost, tuple(LOSSES.outcomes), call.function)
+    if losses().outcomes and not call.is_clean_up:
+        call.function = partial(_unless_lost, tuple(losses().outcomes), call.function)
     return call
 
 
-async def _unless_lost(losses: Sequence[Outcome[Any]], function: Callable[[], Awaitable[T]]) -> T:
-    await raise_if_any_lost(losses)
+async def _unless_lost(outcomes: Sequence[Outcome[Any]], function: Callable[[], Awaitable[T]]) -> T:
+    await raise_if_any_lost(outcomes)
     return await function()
 
 
-async def raise_if_any_lost(losses: Sequence[Outcome[Any]]) -> None:
+async def raise_if_any_lost(outcomes: Sequence[Outcome[Any]]) -> None:
     """Like `raise_if_lost`, but in the client's thread, which knows of a loss first."""
     await trio.lowlevel.checkpoint()  # blocks that are already cancelled end meanwhile
-    for loss in losses:
+    for loss in outcomes:
         if loss.error is not None:
             raise loss.error
 
 
 def wait_unless_lost(*outcomes: Outcome[Any], timeout_s: float | None = None) -> bool:
     """Whether one of them is done in time. Raises the error of a loss that comes first."""
-    wait_any((*outcomes, *LOSSES.outcomes), timeout_s)
+    awaited = (*outcomes, *losses().outcomes)
+    run = SHARED_RUN.get()
+    if run is not None and timeout_s is None:
+        _wait_beside_other_jobs(awaited, run)
+    else:
+        wait_any(awaited, timeout_s)
     for outcome in outcomes:
         if outcome.is_done:
-            if outcome.error is not None and any(outcome.error is loss.error for loss in LOSSES.outcomes):
+            if outcome.error is not None and any(outcome.error is loss.error for loss in losses().outcomes):
                 raise_if_lost()  # `raise_if_any_lost` has ended it, and the loss must count as raised
             return True
     raise_if_lost()
     return False
+
+
+def _wait_beside_other_jobs(awaited: Sequence[Outcome[Any]], run: SharedRun) -> None:
+    wait_any(awaited, blocking_s_max())
+    while not any(each.is_done for each in awaited):
+        run.check_blocks_no_other()
+        wait_any(awaited, blocking_s_max())
 
 
 def deadline_after(timeout_s: float | None) -> float | None:

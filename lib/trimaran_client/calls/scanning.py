@@ -127,6 +127,10 @@ class Pages:
         self._start = page.kvs[-1].key + b"\0" if page.more else None
         return list(page.kvs)
 
+    def skip_to(self, key: bytes) -> None:
+        if self._start is not None:
+            self._start = max(self._start, key)
+
 
 def check_same_store(scan: Scan) -> None:
     """Raises StoreReplaced if its earlier pages came from another store."""

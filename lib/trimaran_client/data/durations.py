@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from datetime import timedelta
 from typing import TypeVar
 
@@ -14,9 +15,10 @@ def seconds(duration: T | timedelta) -> T | float:
 
 
 def whole_seconds(ttl_s: T | timedelta) -> T | int:
-    """Like `seconds`, for a TTL. Raises ValueError for a timedelta with a fraction of a second, which no lease can have."""
-    if not isinstance(ttl_s, timedelta):
-        return ttl_s
-    if ttl_s.microseconds:
-        raise ValueError(f"ttl_s must be a whole number of seconds, got {ttl_s!r}")
-    return int(ttl_s.total_seconds())
+    """Like `seconds`, for a TTL. A fraction is rounded up, because no lease can have one. Raises ValueError for inf or nan."""
+    number = seconds(ttl_s)
+    if not isinstance(number, float):
+        return number
+    if not math.isfinite(number):
+        raise ValueError(f"ttl_s must be a finite number of seconds, got {ttl_s!r}")
+    return math.ceil(number)

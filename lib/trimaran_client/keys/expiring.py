@@ -11,7 +11,7 @@ from typing import Final
 
 from trimaran.api.errors import ApiError, DeadlineExceeded, LeaseExist, StatusCode
 from trimaran_client.calls.backend import Backend
-from trimaran_client.data.durations import seconds
+from trimaran_client.data.durations import whole_seconds
 from trimaran_client.keys.expiring_fallback import LeasedPuts
 from trimaran_client.keys.expiring_rpc import ExpiringPut, ExpiringResult, put_expiring
 from trimaran_client.life.timeouts import CALL_DEADLINE, CallTimeout, ending_at
@@ -26,10 +26,10 @@ def checked_ttl(ttl_s: int | timedelta, lease: int = 0) -> int:
     """A key's TTL in seconds. Raises ValueError."""
     if lease:
         raise ValueError("pass either `lease` or `ttl_s`, not both")
-    number = seconds(ttl_s)
-    if not isinstance(number, int | float) or not 0 < number <= _INT64_MAX or number % 1:
-        raise ValueError(f"ttl_s must be a positive whole number of seconds, got {ttl_s!r}")
-    return int(number)
+    number = whole_seconds(ttl_s)
+    if not isinstance(number, int) or not 0 < number <= _INT64_MAX:
+        raise ValueError(f"ttl_s must be a positive number of seconds, got {ttl_s!r}")
+    return number
 
 
 class ExpiringPuts:

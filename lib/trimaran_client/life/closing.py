@@ -95,6 +95,8 @@ class Life:
         self.tasks_end_at = inf
         #: The number of running calls of `close` and `drain`.
         self._closes = 0
+        #: The number of all such calls so far.
+        self.closes_begun = 0
 
     # -- the stages of a close
 
@@ -178,6 +180,7 @@ class Life:
     @contextmanager
     def _taking_no_jobs(self) -> Iterator[None]:
         self._closes += 1
+        self.closes_begun += 1
         try:
             yield
         finally:

@@ -4,6 +4,7 @@ A *session* is a lease that the client keeps renewing. A *claim* is a key on tha
 whoever has the oldest key under a lock's name holds the lock.
 
 states.py         the states of a claim
+permits.py        the keys of a semaphore
 cancelling.py     cancels a block of an asyncio task once
 loss.py           reports a loss, and cancels the blocks that depend on it
 deadline.py       the `timeout_s` of a wait for other clients
@@ -16,10 +17,9 @@ inner_claim.py    a key whose create revision is a place in a queue
 claim.py          what programs see of it
 claim_request.py  creates a claim's key
 block.py          a claim on a lease of its own, for one block
-mutex.py          a session's locks
+mutex.py          a session's locks and permits
 open_blocks.py    the open blocks of a reusable lock
-lock.py           `client.lock`
-semaphore.py      permits
+lock.py           `client.lock` and `client.semaphore`
 election.py       leaderships
 
 Walk-through: a lock.

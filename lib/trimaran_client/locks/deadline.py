@@ -17,6 +17,7 @@ from trimaran.api.errors import ApiError
 from trimaran_client.base_client import BaseClient
 from trimaran_client.calls.backend import Backend
 from trimaran_client.calls.outage import is_outage
+from trimaran_client.data.key_forms import PERMIT
 from trimaran_client.data.requests import Get, prefix_bounds
 from trimaran_client.data.values import KeyValue
 from trimaran_client.life.timeouts import GRACE_S, WAIT_DEADLINE_S_MIN, CallTimeout, WaitOver, deadline, left_s
@@ -30,7 +31,9 @@ def first_of(prefix: bytes) -> Get:
 
 def is_claim(kv: KeyValue) -> bool:
     """A claim's key has a lease. If it has a value too, it is named after that lease."""
-    return bool(kv.lease) and (not kv.value or kv.key.endswith(b"/%x" % kv.lease))
+    if not kv.lease:
+        return False
+    return not kv.value or kv.key.endswith(b"/%x" % kv.lease) or bool(PERMIT.fullmatch(kv.key))
 
 
 def responding_s(timeout_s: float | None) -> float:
@@ -68,11 +71,13 @@ def waiting_until(ends_at: float) -> Iterator[None]:
 
 
 @asynccontextmanager
-async def waiting_for(timeout_s: float | None, what: str, client: BaseClient, prefix: bytes) -> AsyncIterator[float]:
+async def waiting_for(
+    timeout_s: float | None, what: str, client: BaseClient, prefix: bytes, limit: int | None = None
+) -> AsyncIterator[float]:
     """Gives the time for `waiting_until`, and turns WaitOver into a TimeoutError that names the holder.
 
-    `what` begins the message: "lock jobs was not acquired". The holder has the first key under `prefix`. If the cluster
-    does not respond, the TimeoutError is also a DeadlineExceeded.
+    `what` begins the message: "lock jobs was not acquired". The holder has the first key under `prefix`, unless that
+    has a semaphore with a `limit`. If the cluster does not respond, the TimeoutError is also a DeadlineExceeded.
     """
     with responding_within(client.backend, timeout_s, what):
         ends_at = wait_end(timeout_s)
@@ -80,7 +85,10 @@ async def waiting_for(timeout_s: float | None, what: str, client: BaseClient, pr
             try:
                 yield ends_at
             except WaitOver:
-                holder = await _holder(client, prefix)
+                if limit:
+                    holder = f": all {limit} permits are held"
+                else:
+                    holder = await _holder(client, prefix)
             else:
                 return
         except ApiError as error:

@@ -135,7 +135,7 @@ class InnerClaim:
         self._loss.report(f"{self.what} is lost: {text}")
 
     @property
-    def _is_loss_known(self) -> bool:
+    def is_loss_known(self) -> bool:
         return self._loss.was_seen or self._session_loss.was_seen
 
     def warn_if_lost(self, error: BaseException | None = None) -> None:
@@ -144,7 +144,7 @@ class InnerClaim:
             return
         if error is not None and self._session_loss.is_cancelling:  # a `cancel_on_loss` further out will raise it
             return
-        if self._is_loss_known or self.is_leaving:
+        if self.is_loss_known or self.is_leaving:
             return
         if self.lost:
             LOG.warning("%s. It was still in use, so another holder may have overlapped", self._loss.text)
@@ -176,20 +176,26 @@ class InnerClaim:
 
     # -- waiting for its turn
 
-    async def wait_or_leave(self, prefix: bytes, ends_at: float, by: SortBy = "create_revision") -> None:
+    async def wait_or_leave(
+        self, prefix: bytes, ends_at: float, by: SortBy = "create_revision", *, limit: int = 1
+    ) -> None:
         """Wait for its turn, and begin its use."""
         try:
             if self.state is not State.HELD:
-                await self.wait_first(prefix, by=by, ends_at=ends_at)
+                await self.wait_first(prefix, by=by, ends_at=ends_at, limit=limit)
             self.begin_use()
         except BaseException as error:
             await self.abandon(error)
             raise
 
-    async def wait_first(self, prefix: bytes, *, by: SortBy = "create_revision", ends_at: float = inf) -> None:
-        """Wait until no earlier key exists under `prefix`. Raises the claim's error as soon as it is lost."""
-        wait = partial(until_first, self.session.client, prefix, self.create_revision, by=by, ends_at=ends_at)
-        await self.wait_turn(wait)
+    async def wait_first(
+        self, prefix: bytes, *, by: SortBy = "create_revision", ends_at: float = inf, limit: int = 1
+    ) -> None:
+        """Wait until it is among the `limit` oldest keys under `prefix`. Raises the claim's error as soon as it is lost."""
+        client = self.session.client
+        await self.wait_turn(
+            partial(until_first, client, prefix, self.create_revision, by=by, ends_at=ends_at, limit=limit)
+        )
 
     async def wait_turn(self, wait: Callable[[], Awaitable[None]]) -> None:
         """Call `wait`, and confirm that the claim still exists afterwards."""
@@ -288,12 +294,12 @@ class InnerClaim:
                 self.end_after_close(error)
         elif not self.left and not self.session.orphaned:
             await self._leave_block(error)
-        if self.was_gone and error is None and not self._is_loss_known:
+        if self.was_gone and error is None and not self.is_loss_known:
             raise self._loss_error(f"{self.what} is lost: its key was deleted")
 
     async def _leave_block(self, error: BaseException | None) -> None:
         # Before the release, because a failure of that counts as a loss too.
-        must_raise_loss = not (error or self.is_leaving or self._is_loss_known)
+        must_raise_loss = not (error or self.is_leaving or self.is_loss_known)
         if must_raise_loss and (text := self._loss.text) is not None:
             lost = self._loss_error(text)
             await self.leave(error=lost)
@@ -329,5 +335,5 @@ class InnerClaim:
             is_lost = not self.session.orphaned
         else:
             is_lost = lease_expiry.now() >= self.kept_until
-        if is_lost and error is None and not self._is_loss_known:
+        if is_lost and error is None and not self.is_loss_known:
             raise self._loss_error(f"{self.what} is lost: its client was closed")

@@ -108,6 +108,14 @@ class InnerSession:
             for task in tasks:
                 self._tasks.start_soon(task)
 
+    def start_soon(self, task: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        """Run `task` until the block ends."""
+        unstarted = self._unstarted  # read once, because the loop may start the tasks meanwhile
+        if unstarted is None:
+            self._tasks.start_soon(task)
+        else:
+            unstarted.append(task)
+
     async def close(self, error: BaseException | None) -> None:
         """Its block ends with `error`."""
         self.loss.notice()  # a closed session no longer compares its lease with the clock
@@ -222,11 +230,7 @@ class InnerSession:
         """Run `watch` until the block ends. If the session is lost, `claim` is notified."""
         self.lifetime.check()
         self._claims[claim.key] = claim
-        unstarted = self._unstarted  # read once, because the loop may start the tasks meanwhile
-        if unstarted is None:
-            self._tasks.start_soon(watch)
-        else:
-            unstarted.append(watch)
+        self.start_soon(watch)
         if self.is_lost and not self.orphaned:  # the loss has come while the key was being created
             claim.session_lost(self._gone)
 

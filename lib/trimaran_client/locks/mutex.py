@@ -4,6 +4,8 @@ To acquire the lock "jobs", a client puts the key `jobs/{lease ID in hex}`, whic
 exists there, it waits until the key just before its own is deleted, and then looks again. To release the lock, it deletes
 its key. If it dies, the end of its lease does that.
 
+A semaphore is the same with a limit: its `limit` oldest keys hold it (permits.py).
+
 Go's concurrency.Mutex and `etcdctl lock` use the same keys. As with them, a lock called "a" also counts the keys of a lock
 called "a/b".
 
@@ -30,6 +32,7 @@ from trimaran_client.locks.claim_request import Attempt, ClaimRequest, create, e
 from trimaran_client.locks.deadline import waiting_for
 from trimaran_client.locks.inner_claim import InnerClaim
 from trimaran_client.locks.inner_session import InnerSession
+from trimaran_client.locks.permits import check_limit, described
 from trimaran_client.locks.session import BaseSession, inner_session
 from trimaran_client.locks.states import State
 from trimaran_client.process.system import SYSTEM
@@ -54,29 +57,31 @@ def encode_label(label: str | None) -> bytes:
 class InnerMutex:
     """A Mutex as the block of `client.lock` sees it (lock.py)."""
 
-    def __init__(self, session: InnerSession, name: bytes, label: bytes) -> None:
+    def __init__(self, session: InnerSession, name: bytes, label: bytes, limit: int | None) -> None:
         self.session = session
         self.name = name
         self.label = label
+        #: None for a lock.
+        self.limit = limit
         #: From its acquisition until its release.
         self.claim: InnerClaim | None = None
 
     @property
     def what(self) -> str:
-        return f"lock {self.name.decode(errors='backslashreplace')}"
+        return described(self.name, self.limit)
 
     def new_request(self) -> ClaimRequest:
-        return ClaimRequest(self.session, self.name + b"/", self.label, LockLost, self.what)
+        return ClaimRequest(self.session, self.name + b"/", self.label, LockLost, self.what, self.limit)
 
     async def acquire(self, request: ClaimRequest, timeout_s: float | None, earlier: Attempt | None = None) -> None:
         """Continue from the claim's state until it is held."""
         claim = request.claim
         what = f"{self.what} was not acquired"
-        async with waiting_for(timeout_s, what, self.session.client, request.prefix) as ends_at:
+        async with waiting_for(timeout_s, what, self.session.client, request.prefix, self.limit) as ends_at:
             if claim.state is State.CREATING:  # otherwise a thread has created the key
                 result = await create(claim, request.transaction(), earlier)
                 request.apply(result)
-            await claim.wait_or_leave(request.prefix, ends_at)
+            await claim.wait_or_leave(request.prefix, ends_at, limit=self.limit or 1)
             self.claim = claim
 
     async def end_block(self, error: BaseException | None) -> None:
@@ -95,23 +100,34 @@ class InnerMutex:
 
 
 class Mutex(Named, Holder):
-    """The value of a `with store.lock(...)` block, and the result of `session.lock`.
+    """The value of a `with store.lock(...)` or `store.semaphore` block, and the result of a session's `lock` or `semaphore`.
 
     Holding the lock does not make writes safe, because this process may be paused for longer than the lease lasts. Put
     `lock.held` into the transaction that writes, or pass `lock.fencing_token` to a service that rejects lower tokens.
     Not reentrant. Threads or tasks that compete for a session's lock need a session each.
     """
 
-    def __init__(self, session: BaseSession, name: KeyLike, *, label: str | None = None) -> None:
+    def __init__(
+        self,
+        session: BaseSession,
+        name: KeyLike,
+        *,
+        label: str | None = None,
+        limit: int | None = None,
+        timeout_s: float | timedelta | None = None,
+    ) -> None:
+        """With a `limit`, it is a semaphore's permit. `timeout_s` is for entering its block."""
         check_async(session)
+        check_limit(limit)
         self.session = session
-        self._inner = InnerMutex(inner_session(session), encode_key(name), encode_label(label))
+        self._inner = InnerMutex(inner_session(session), encode_key(name), encode_label(label), limit)
+        self._timeout_s = timeout_s
 
     def _shown_name(self) -> bytes:
         return self._inner.name
 
     async def __aenter__(self) -> Mutex:
-        await self.acquire()
+        await self.acquire(timeout_s=self._timeout_s)
         return self
 
     async def __aexit__(
@@ -142,10 +158,12 @@ class Mutex(Named, Holder):
         ...     session.lock("locks/report").try_acquire()
         True
 
-        If another client holds it or waits for it, nothing is written.
+        If another client holds the lock or waits for it, nothing is written. A semaphore has to join the line to find out.
         """
         self._check_not_held()
         inner = self._inner
+        if inner.limit:
+            return await self._try_in_line()
         prefix = inner.name + b"/"
         entered = await enter(inner.session, prefix, inner.label, LockLost, inner.what, only_first=True)
         if entered is None:
@@ -153,6 +171,15 @@ class Mutex(Named, Holder):
         await entered.claim.wait_or_leave(prefix, ends_at=inf)  # it is first already
         inner.claim = entered.claim
         undo_if_missed(self.release)
+        return True
+
+    async def _try_in_line(self) -> bool:
+        try:
+            await self.acquire(timeout_s=0)
+        except TimeoutError as error:
+            if isinstance(error, ApiError):  # the cluster did not respond
+                raise
+            return False
         return True
 
     async def release(self) -> None:

@@ -58,42 +58,46 @@ _THREAD: Final = _Thread()
 class OpenBlocks(Generic[B]):
     """The `with` blocks that are open on one Lock object.
 
-    Normally there is at most one. An older block stays listed if it lost the lock while its body still ran, or if it was
+    Normally there are at most `limit`. An older block stays listed if it lost the lock while its body still ran, or if it was
     inherited through a fork.
     """
 
-    def __init__(self, what: str, *, has_timeout: bool) -> None:
+    def __init__(self, what: str, limit: int, *, has_timeout: bool) -> None:
         self._what = what
+        self._limit = limit
         self._has_timeout = has_timeout
         self._open: dict[object, OpenBlock[B]] = {}
 
     def check_not_nested(self, new: OpenBlock[B], *, blocks_loop: bool = False) -> None:
-        """Raise RuntimeError if the `new` block would wait for a block that cannot end before it does.
+        """Raise RuntimeError if the `new` block would wait for blocks that cannot end before it does.
 
         `blocks_loop` is true for a blocking lock that is entered in an event loop's thread. Its wait stops all tasks of that loop,
         so a block in any of them could never end.
         """
-        candidates = list(_ENTERED.get())
+        candidates = set(_ENTERED.get())
         if blocks_loop:
-            candidates += [(self, key) for key in list(self._open)]
+            candidates.update((self, key) for key in list(self._open))
+        enclosing = 0
         for blocks, key in candidates:
             outer = blocks._get(key)
             if outer is None or outer.holder != new.holder or outer.process is not new.process:
                 continue
             would_hang = outer.target == new.target and not self._has_timeout
             if blocks is self or (would_hang and _encloses(outer.frame, new.frame)):
-                raise RuntimeError(f"{self._what} is already held by this thread or task, and is not reentrant")
+                enclosing += 1
+        if enclosing >= self._limit:
+            raise RuntimeError(f"{self._what} is already held by this thread or task, and is not reentrant")
         if blocks_loop and not self._has_timeout:
             self._check_not_held_in_loop(new)
 
     def _check_not_held_in_loop(self, new: OpenBlock[B]) -> None:
-        for blocks, key in _THREAD.entered:
-            outer = blocks._get(key)
-            if outer and outer.target == new.target and outer.process is new.process:
-                raise RuntimeError(
-                    f"{self._what} is held in this event loop, which a wait would block forever: use an async client, "
-                    "such as open_store, in async code"
-                )
+        in_loop = [blocks._get(key) for blocks, key in _THREAD.entered]
+        held = [outer for outer in in_loop if outer and outer.target == new.target and outer.process is new.process]
+        if len(held) >= self._limit:
+            raise RuntimeError(
+                f"{self._what} is held in this event loop, which a wait would block forever: use an async client, "
+                "such as open_store, in async code, or make a job's function an ordinary one"
+            )
 
     def add(self, opened: OpenBlock[B], *, blocks_loop: bool = False) -> None:
         key = object()

@@ -70,23 +70,44 @@ def warn_of_ordinary_key(earlier: RangePage, prefix: bytes, ends_at: float) -> b
 
 
 async def until_first(
-    client: BaseClient, prefix: bytes, revision: int, *, by: SortBy = "create_revision", ends_at: float = inf
+    client: BaseClient,
+    prefix: bytes,
+    revision: int,
+    *,
+    by: SortBy = "create_revision",
+    ends_at: float = inf,
+    limit: int = 1,
 ) -> None:
-    """Wait until no key under `prefix` is older than `revision`: waits for the key just before it, then checks again.
+    """Wait until fewer than `limit` keys under `prefix` are older than `revision`.
 
-    Each deletion therefore wakes one waiter.
+    That needs one of the `limit` keys just before it to go, so it waits for those, and then checks again. Each deletion
+    therefore wakes at most `limit` waiters.
     """
     start, end = prefix_bounds(prefix)
-    request = Get(start, end, limit=1, sort_by=by, order="descend")
+    request = Get(start, end, limit=limit, sort_by=by, order="descend")
     if by == "create_revision":
         request = replace(request, max_create_revision=revision - 1)
     else:
         request = replace(request, max_mod_revision=revision - 1)
     has_warned = False
-    while page := await read_again(client, request):
+    while len(page := await read_again(client, request)) == limit:
         if not has_warned:
             has_warned = warn_of_ordinary_key(page, prefix, ends_at)
-        await until_deleted(client, page.kvs[0], page.revision, ends_at)
+        if limit == 1:
+            await until_deleted(client, page.kvs[0], page.revision, ends_at)
+        else:
+            await _until_one_is_deleted(client, page, ends_at)
+
+
+async def _until_one_is_deleted(client: BaseClient, page: RangePage, ends_at: float) -> None:
+    """Also returns if a compaction or a restore has hidden that."""
+    keys = {kv.key for kv in page}
+    deletions = client.watch_range(min(keys), max(keys) + b"\0", start_revision=page.revision + 1, puts=False)
+    with suppress(WatchCompacted), waiting_until(ends_at):
+        async with outlasting(deletions):
+            async for event in deletions:
+                if event.kv.key in keys:  # the range can also have later keys, from a clock that is behind
+                    return
 
 
 async def until_put(client: BaseClient, key: bytes, revision: int, ends_at: float = inf) -> int:

@@ -45,7 +45,7 @@ class PeriodicJob(Named, Handle):
         self._settings.schedule.first(SYSTEM.unix_time())
         encode_label(label)
         if not (isinstance(self._settings.ttl_s, int) and self._settings.ttl_s > 0):
-            raise ValueError(f"ttl_s must be a positive whole number of seconds, got {ttl_s}")
+            raise ValueError(f"ttl_s must be a positive number of seconds, got {ttl_s}")
 
     def _shown_name(self) -> bytes:
         return self._settings.name

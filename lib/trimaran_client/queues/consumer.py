@@ -17,16 +17,17 @@ from trimaran.api.errors import ApiError
 from trimaran_client.background.calling import JobFunction
 from trimaran_client.background.handle import Handle
 from trimaran_client.background.worker import BaseWorker
-from trimaran_client.calls.backend import Backend
 from trimaran_client.data.named import Named
 from trimaran_client.life.detached import Missed
-from trimaran_client.life.in_progress import Doer
 from trimaran_client.life.tasks import Tasks
+from trimaran_client.life.timeouts import GRACE_S
 from trimaran_client.process.forking import Process
 from trimaran_client.process.log_relay import LOG
-from trimaran_client.queues.delivery import Delivery
+from trimaran_client.queues.delivery import Delivery, Source
 from trimaran_client.queues.inner_job import JobLost
 from trimaran_client.queues.job import Job, inner_job
+from trimaran_client.queues.queue import QueueEmpty
+from trimaran_client.queues.stats import read_stats
 
 #: A job that takes longer is logged.
 _SLOW_S: Final = 600
@@ -49,18 +50,14 @@ class ConsumingWorker(BaseWorker):
     _INTERRUPTED = "Its job is interrupted, and will be delivered again"
 
     def __init__(
-        self,
-        backend: Backend,
-        prefix: bytes,
-        take: Callable[[Doer], Delivery],
-        function: JobFunction,
-        adapt: Callable[[Job], object],
-        stop_timeout_s: float | None,
+        self, source: Source, function: JobFunction, adapt: Callable[[Job], object], idle_timeout_s: float | None
     ) -> None:
-        self._take = take
+        self._source = source
         self._adapt = adapt
+        self._idle_timeout_s = idle_timeout_s
+        prefix = source.keys.all
         what = f"the consumer of {prefix[:-1].decode(errors='backslashreplace')!r}"
-        super().__init__(backend, function, what, prefix, stop_timeout_s)
+        super().__init__(source.client.backend, function, what, prefix, source.stop_timeout_s)
 
     def interrupt(self) -> None:
         super().interrupt()
@@ -68,8 +65,12 @@ class ConsumingWorker(BaseWorker):
             self._whole.cancel()
 
     async def _run_next(self) -> None:
-        delivery = self._take(self._doer)
-        job = await self._while_idle(delivery.__aenter__)
+        delivery = Delivery(self._source, self._idle_timeout_s, self._doer)
+        try:
+            job = await self._while_idle(delivery.__aenter__)
+        except QueueEmpty:
+            await self._while_idle(self._stop_if_empty)
+            return
         if job is None:  # it was stopped
             return
         self._running = inner_job(job)
@@ -92,12 +93,23 @@ class ConsumingWorker(BaseWorker):
                     raise  # make the worker pause, because the job is available again immediately
             finally:
                 self._running = None
+                failure = None  # its traceback may have this frame, and must not wait for the garbage collector
+
+    async def _stop_if_empty(self) -> None:
+        """A take also ends without a job if other consumers were faster for the whole time."""
+        stats = await read_stats(self.backend, self._source.keys)
+        if not stats.ready:
+            self.request_stop()
 
     async def _call(self, job: Job) -> BaseException | None:
         try:
             async with Tasks() as tasks:
                 tasks.start_soon(self._warn_if_slow, job)
-                await self._function.call(inner_job(job), self._adapt(job), may_leave_thread=True)
+                with anyio.move_on_after(self._patience_s) as waiting:
+                    await self._function.call(inner_job(job), self._adapt(job), may_leave_thread=True)
+            if waiting.cancelled_caught:
+                LOG.warning("%s continues without the thread that is still running job %s", self._what, job.id)
+                return TimeoutError("it took longer than time_limit_s")
         except (Exception, asyncio.CancelledError) as error:  # the function may have awaited a cancelled task
             await anyio.lowlevel.checkpoint_if_cancelled()
             if job.lost and isinstance(error, JobLost):
@@ -114,6 +126,17 @@ class ConsumingWorker(BaseWorker):
                 return RuntimeError("cancelled")  # so that its retry is delayed
             return error
         return None
+
+    @property
+    def _patience_s(self) -> float | None:
+        """When to leave the function's thread behind. An async function is cancelled instead, and waited for.
+
+        If that one blocks its loop, all further jobs would only use up their attempts there.
+        """
+        limit_s = self._source.time_limit_s
+        if limit_s is None or self._function.is_async:
+            return None
+        return limit_s + GRACE_S
 
     async def _warn_if_slow(self, job: Job) -> None:
         await anyio.sleep(_SLOW_S)

@@ -21,13 +21,14 @@ import anyio
 import anyio.lowlevel
 
 from trimaran.api.errors import ApiError, LeaseNotFound
+from trimaran_client.background.worker import BaseWorker
 from trimaran_client.calls.backend import Backend
 from trimaran_client.calls.outage import is_outage, retry_during_outage, until_known
 from trimaran_client.calls.watching import outlasting
-from trimaran_client.data.requests import Get, Txn, prefix_bounds
-from trimaran_client.data.values import EventKind, RangePage, WatchCompacted
+from trimaran_client.data.requests import Get
+from trimaran_client.data.values import EventKind, WatchCompacted
 from trimaran_client.data.wall_clock import CLOCK_POLL_S, CLOCK_SKEW_S
-from trimaran_client.life.closed import running_loop
+from trimaran_client.life.closed import ClientClosed, running_loop
 from trimaran_client.life.closing import Life, drain_limit_s, lives_of
 from trimaran_client.life.detached import Missed, clean_up, delaying_close, start_clean_up, try_in_place
 from trimaran_client.life.in_progress import Doer, Work, in_progress
@@ -41,25 +42,19 @@ from trimaran_client.locks.inner_session import InnerSession
 from trimaran_client.locks.session import SessionClient
 from trimaran_client.locks.states import State
 from trimaran_client.process.system import SYSTEM
+from trimaran_client.queues.front import FrontReader, read_together
 from trimaran_client.queues.idle_line import IdleLine, IdlePlace
 from trimaran_client.queues.inner_job import InnerJob, JobPlace
 from trimaran_client.queues.job import Job
-from trimaran_client.queues.job_keys import QueueKeys, RetryPolicy, Waiting
+from trimaran_client.queues.job_keys import Failure, QueueKeys, RetryPolicy, Waiting, lengthened_ttl_s
 from trimaran_client.queues.queue import QueueEmpty
+from trimaran_client.queues.stored_job import Notes
 
 #: A consumer that has lost the race for the oldest job chooses among this many, so that the losers rarely collide again.
 _CANDIDATES: Final = 32
-#: The claims and the jobs are read together, which allows for this many unexpected claims.
-_CLAIMS_MARGIN: Final = 8
 #: The longest pause after a first lost race. It doubles with each further one, up to the maximum.
 _PAUSE_S = 0.05
 _PAUSE_S_MAX = 0.2
-
-
-async def read_together(backend: Backend, requests: list[Get]) -> tuple[RangePage, ...]:
-    """Run the reads at one revision, so that a job that moves is seen once."""
-    result = await backend.txn(Txn((), tuple(requests)))
-    return cast(tuple[RangePage, ...], result.results)
 
 
 class _Front(NamedTuple):
@@ -78,6 +73,7 @@ class Source(NamedTuple):
     policy: RetryPolicy
     ttl_s: int
     stop_timeout_s: float | None
+    time_limit_s: float | None
     idle_line: IdleLine
     #: A take that gets no job leaves its pause here for the next.
     pauses_s: list[float]
@@ -88,6 +84,8 @@ class Delivery(ClaimBlock[Job]):
 
     #: The job that it is claiming, or has delivered.
     _job: InnerJob | None = None
+    #: The job for which it must open another session.
+    _chosen: Waiting | None = None
 
     def __init__(self, source: Source, timeout_s: float | None, doer: Doer | None) -> None:
         super().__init__(source.client, source.ttl_s, timeout_s)
@@ -98,7 +96,7 @@ class Delivery(ClaimBlock[Job]):
         self._pause_s = 0.0
         with suppress(IndexError):  # checking for an empty list first would race with other threads
             self._pause_s = source.pauses_s.pop()
-        self._claims_max = _CLAIMS_MARGIN
+        self._reader = FrontReader(source.keys, _CANDIDATES)
         self._lifetime = Lifetime("delivery", "queue.take()")
 
     @property
@@ -113,7 +111,7 @@ class Delivery(ClaimBlock[Job]):
         if not front.free:
             return None
         job = await self._claim(session, backend, front.free[0])
-        if job.state is not State.HELD:
+        if job is None or job.state is not State.HELD:
             return None
         return self._deliver(job)
 
@@ -139,7 +137,12 @@ class Delivery(ClaimBlock[Job]):
         """Record the job as in progress, so that a stop waits for it."""
         what = f"job {job.id} of {self._name!r}"
         limit_s = drain_limit_s(self._source.stop_timeout_s)
-        in_progress().work[job] = Work(what, cast(Doer, self._doer), self._life, limit_s)
+        doer = cast(Doer, self._doer)
+        life = self._life
+        in_progress().work[job] = Work(what, doer, life, limit_s)
+        job.is_stopping = partial(_is_stopping, doer, life, life.closes_begun)
+        if self._source.time_limit_s is not None:
+            job.session.start_soon(partial(job.limit_time, self._source.time_limit_s, SYSTEM.monotonic()))
         return Job(job)
 
     async def _take(self, deadline: float) -> InnerJob:
@@ -169,30 +172,18 @@ class Delivery(ClaimBlock[Job]):
     async def _front(self, backend: Backend) -> _Front:
         keys = self._keys
         delay_max_s = self._source.policy.delay_max_s
-        claims, pages = await self._read_front(backend)
+        # Retries beyond this may have been scheduled by a wrong clock. They are read apart, so no others hide them.
+        too_late = SYSTEM.unix_time() + delay_max_s + CLOCK_SKEW_S
+        ranges = keys.new_range, *keys.split(keys.retries, too_late), keys.delayed_range
+        front = await self._reader.read(backend, ranges)
         if self._doer and not self._life.may_take(self._doer):
-            return _Front([], claims.revision, _PAUSE_S_MAX)
-        claimed = {kv.key.removeprefix(keys.claims) for kv in claims}
-        new, *timed = ([job for job in map(keys.waiting, page) if job and job.id not in claimed] for page in pages)
+            return _Front([], front.revision, _PAUSE_S_MAX)
+        new, *timed = (part.free for part in front.parts)
         now = SYSTEM.unix_time()
         # A wait is limited, because the clock may jump meanwhile.
         waits_s = {job: min(job.wait_s(now, delay_max_s), CLOCK_POLL_S) for jobs in timed for job in jobs}
         due = sorted(job for job, wait_s in waits_s.items() if not wait_s)
-        return _Front(list(heapq.merge(new, due)), claims.revision, min(waits_s.values(), default=math.inf))
-
-    async def _read_front(self, backend: Backend) -> tuple[RangePage, list[RangePage]]:
-        """Read the claims, and the first keys of the new jobs, the retries and the delayed jobs."""
-        keys = self._keys
-        first, end = keys.retry_range
-        # Retries beyond this may have been scheduled by a wrong clock. They are read apart, so no others hide them.
-        too_late = keys.due_from(SYSTEM.unix_time() + self._source.policy.delay_max_s + CLOCK_SKEW_S)
-        ranges = prefix_bounds(keys.jobs), (first, too_late), (too_late, end), keys.delayed_range
-        while True:  # the pages must reach beyond the claimed jobs
-            reads = [Get(*each, self._claims_max + _CANDIDATES, keys_only=True) for each in ranges]
-            claims, *pages = await read_together(backend, [Get(*prefix_bounds(keys.claims), keys_only=True), *reads])
-            if len(claims) <= self._claims_max or not any(page.more for page in pages):
-                return claims, pages
-            self._claims_max = len(claims) + _CLAIMS_MARGIN
+        return _Front(list(heapq.merge(new, due)), front.revision, min(waits_s.values(), default=math.inf))
 
     async def _wait(self, front: _Front, place: IdlePlace, deadline: float) -> bool:
         """Wait until a job may be available. False if the deadline comes first."""
@@ -228,15 +219,39 @@ class Delivery(ClaimBlock[Job]):
 
     # -- claiming it
 
-    async def _claim(self, session: InnerSession, backend: Backend, waiting: Waiting) -> InnerJob:
-        job = InnerJob(session, JobPlace(self._keys, waiting.id, waiting.key, self._source.policy))
+    async def _claim(self, session: InnerSession, backend: Backend, waiting: Waiting) -> InnerJob | None:
+        """None if the job needs a lease with another TTL. It is then `_chosen` for the next session."""
+        notes = await self._notes(backend, waiting)
+        ttl_s = lengthened_ttl_s(self._source.ttl_s, notes.abandonments)
+        if ttl_s != self._ttl_s:
+            self._ttl_s = ttl_s
+            self._chosen = waiting
+            return None
+        job = InnerJob(session, JobPlace(self._keys, waiting, notes, self._source.policy))
         self._job = job  # before the request, so that an interruption gives it back
         session.lifetime.check()  # a closing client may have found nothing to give back
         await job.claim(backend)
         return job
 
+    async def _notes(self, backend: Backend, waiting: Waiting) -> Notes:
+        keys = self._keys
+        if not waiting.key.startswith(keys.retries):
+            return Notes()
+        reads = [Get(keys.moved + waiting.id, count_only=True), Get(keys.failing + waiting.id)]
+        moved, failing = await read_together(backend, reads)
+        for kv in failing:
+            return Notes(exist=True, abandonments=Failure.decode(kv.value).abandonments)
+        return Notes(exist=moved.count > 0)
+
     async def _claim_one(self, free: list[Waiting]) -> InnerJob | None:
         """Continue with the current claim, or try those jobs. None if other consumers have taken them all."""
+        job = await self._claim_on_one_lease(free)
+        while job is None and (chosen := self._chosen):
+            self._chosen = None
+            job = await self._claim_on_one_lease([chosen])
+        return job
+
+    async def _claim_on_one_lease(self, free: list[Waiting]) -> InnerJob | None:
         # If the lease has expired already, the caller starts over.
         with suppress(LeaseNotFound), delaying_close(self.client.backend):
             session = await self.open_session()
@@ -262,7 +277,8 @@ class Delivery(ClaimBlock[Job]):
             if job is None:
                 if not free or session.is_lost or left_s() <= GRACE_S:
                     return None
-                await self._claim(session, self.client.backend, free[0])
+                if await self._claim(session, self.client.backend, free[0]) is None:
+                    return None
             elif job.state is State.HELD:
                 self._life.check_not_closing(cast(Doer, self._doer))  # the drain may be over
                 return job
@@ -271,7 +287,10 @@ class Delivery(ClaimBlock[Job]):
                     job.move_to(State.HELD)
                 elif not job.left:
                     await job.leave()
-            else:  # it has become a dead letter, or another consumer has it
+            elif job.moved_to:
+                self._job = None
+                free = [job.moved_to]
+            else:  # it must wait, has become a dead letter, or another consumer has it
                 front = await self._front(self.client.backend)
                 self._job = None
                 free = front.free
@@ -289,7 +308,7 @@ class Delivery(ClaimBlock[Job]):
         start_clean_up(self.client.backend, partial(self._give_back, session, job))
 
     async def _give_back(self, session: InnerSession, job: InnerJob | None) -> None:
-        """Give back a job that the consumer never saw. Closing the session ends even a claim that is applied late."""
+        """Give back a job whose attempt must not count. Closing the session ends even a claim that is applied late."""
         in_progress().work.pop(job, None)
         session.retire_lease()
         try:
@@ -305,8 +324,7 @@ class Delivery(ClaimBlock[Job]):
 
     async def exit_directly(self, backend: Backend) -> bool:
         job = cast(InnerJob, self._job)
-        if job.state is State.HELD and not job.lost:
-            await job.ack_directly(backend)
+        await job.ack_directly(backend)
         if job.state is not State.DONE:
             return False
         has_left = await job.leave_directly(backend)
@@ -320,7 +338,7 @@ class Delivery(ClaimBlock[Job]):
         self._lifetime.close()
         job = cast(InnerJob, self._job)
         backend = self.client.backend
-        if isinstance(error, Missed):
+        if isinstance(error, Missed) or _was_stopped(job, error):
             give_back = partial(self._give_back, job.session, job)
             await clean_up(backend, f"giving job {job.id} back", give_back, error=error)
             return
@@ -354,3 +372,18 @@ class Delivery(ClaimBlock[Job]):
         except ApiError as failed:
             if not is_outage(self.client.backend, failed):  # otherwise the lease expires, which has the same effect
                 raise
+
+
+def _is_stopping(doer: Doer, life: Life, closes_before: int) -> bool:
+    if life.is_closing or life.closes_begun != closes_before or doer.is_paused:
+        return True
+    return isinstance(doer.identity, BaseWorker) and doer.identity.is_stopping
+
+
+def _was_stopped(job: InnerJob, error: BaseException | None) -> bool:
+    """Whether a stop has interrupted the job, which is no failure of its own."""
+    if job.is_settled or not job.is_stopping():
+        return False
+    if error is None:  # it has returned early if it has seen that the stop took it away
+        return job.is_loss_known
+    return job.lost or isinstance(error, ClientClosed) or not isinstance(error, Exception)

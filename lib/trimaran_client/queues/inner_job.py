@@ -1,31 +1,36 @@
 """A job that a consumer holds, and the ways in which its delivery ends. Programs hold a `Job` (job.py), which wraps this.
 
-Invariants: only the holder of the claim acknowledges or moves a job, so at most one acknowledgement succeeds. Whatever
-fails, a claim ends with its lease, and the job is then delivered again.
+Invariants: only the latest delivery acknowledges or moves a job, so at most one acknowledgement succeeds. Whatever fails, a
+claim ends with its lease, and the job is then delivered again. A delivery that ends in order writes the job's key, so an
+attempt that was counted after that key's last write was *abandoned*.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final, NamedTuple, cast
+
+import anyio
 
 from trimaran.api.errors import ApiError
 from trimaran_client.background.worker import described
 from trimaran_client.calls.backend import Backend
-from trimaran_client.calls.outage import is_outage, retry_during_outage
-from trimaran_client.data.requests import Compare, Delete, Get, Key, Op, Put, Txn
-from trimaran_client.data.values import KeyValue, RangePage, TxnResult
+from trimaran_client.calls.outage import RETRY_S, is_outage, retry_during_outage
+from trimaran_client.data.requests import Get, Key, Op, Put, Txn
+from trimaran_client.data.values import RangePage, TxnResult
 from trimaran_client.life.lifetime import NotOpen
-from trimaran_client.life.timeouts import one_call
+from trimaran_client.life.timeouts import CLEAN_UP_S, deadline, one_call
 from trimaran_client.locks.inner_claim import InnerClaim
 from trimaran_client.locks.inner_session import InnerSession
 from trimaran_client.locks.states import State
 from trimaran_client.process.log_relay import LOG
 from trimaran_client.process.system import SYSTEM
-from trimaran_client.queues.job_keys import Failure, QueueKeys, RetryPolicy
+from trimaran_client.queues.job_keys import DONE, Failure, QueueKeys, RetryPolicy, Waiting, check_delay
+from trimaran_client.queues.stored_job import Notes, StoredJob, touching, uncounting
 
-#: The value of a claim after the acknowledgement. A consumer that has missed the response finds out from this.
-_DONE: Final = b"done"
+_ABANDONED: Final = "its consumer stopped or lost its lease, or the error could not be stored"
+_WHY_LEASES_END: Final = "was paused, was cut off, or held the GIL for longer than ttl_s"
 
 
 class JobLost(ApiError):
@@ -36,40 +41,53 @@ class JobPlace(NamedTuple):
     """Where a job is stored, and what decides its next key."""
 
     queue: QueueKeys
-    id: bytes
-    key: bytes
+    waiting: Waiting
+    notes: Notes
     policy: RetryPolicy
 
 
 class InnerJob(InnerClaim):
     """A job as its delivery sees it. `claim` reads its `value` and its `attempt`."""
 
-    #: The revision at which it got its place, and the lease that it was enqueued with.
-    _placed_revision: int
-    _own_lease: int
+    _stored: StoredJob
+    #: Set by its delivery.
+    is_stopping: Callable[[], bool]
 
     def __init__(self, session: InnerSession, place: JobPlace) -> None:
-        self.id = place.id.decode(errors="backslashreplace")
-        super().__init__(session, place.queue.claims + place.id, JobLost, f"job {self.id}")
+        self._id = place.waiting.id
+        self.id = self._id.decode()
+        super().__init__(session, place.queue.claims + self._id, JobLost, f"job {self.id}")
         self.value = b""
         self.attempt = 0
+        #: Its new place, if `prepare` has moved it for an immediate delivery.
+        self.moved_to: Waiting | None = None
+        #: The program may have skipped a part of the work because of a loss, without having asked for that.
+        self.is_guarded = False
         self._keys = place.queue
-        self._id = place.id
-        self._place = place.key
+        self._place = place.waiting.key
+        self._notes = place.notes
         self._policy = place.policy
-        self._attempts = place.queue.attempts + place.id
+        self._attempts = place.queue.attempts + self._id
         #: The server refuses to move it, for example because that request is too large.
         self._is_stuck = False
+        self._has_timed_out = False
 
     @property
     def is_settled(self) -> bool:
         return self.state is State.DONE or self.is_leaving
 
     def _check_unsettled(self) -> None:
+        if self._has_timed_out:
+            self.check()
         if self.is_settled:
             raise NotOpen(f"job {self.id} has already been acknowledged or released")
         if self.state is State.ACKNOWLEDGING:
             raise NotOpen(f"job {self.id} is already being acknowledged")
+
+    def lose(self, text: str) -> None:
+        super().lose(text)
+        if self._loss.is_cancelling:  # the program may swallow that cancellation
+            self.is_guarded = True
 
     # -- claiming it
 
@@ -81,15 +99,13 @@ class InnerJob(InnerClaim):
         if not result.succeeded:
             self.move_to(State.RELEASED)
             return
-        before, (attempts,), (stored,) = (each.kvs for each in result.results if isinstance(each, RangePage))
-        self.value = stored.value
-        self._placed_revision = stored.mod_revision
-        self._own_lease = stored.lease
-        self.attempt = _attempts_of(attempts)
+        before, (counted,), (kv,) = (each.kvs for each in result.results if isinstance(each, RangePage))
+        self._stored = StoredJob(self._keys, self._id, kv, counted, self._notes)
+        self.value = kv.value
+        self.attempt = self._stored.attempt
         self.token_base = result.token_base
         self.created(result.revision)
-        # A delivery that ends in order moves the job, so a count after its placing shows one that did not.
-        was_abandoned = any(kv.mod_revision >= stored.mod_revision for kv in before)
+        was_abandoned = any(each.mod_revision > kv.mod_revision for each in before)
         if self.attempt <= self._policy.attempts_max and not was_abandoned:
             self.move_to(State.HELD)
 
@@ -107,24 +123,28 @@ class InnerJob(InnerClaim):
         if not result.succeeded:
             return
         for kv in cast(RangePage, result.results[0]).kvs:
-            earlier = _attempts_of(kv) - 1
-            undo: Op = Delete(counter)
-            if earlier:  # this put raises the version too
-                undo = Put(counter, b"%d" % (kv.version + 1 - earlier))
+            undo = [uncounting(kv)]
+            if isinstance(undo[0], Put) and self.state is not State.WAITING:  # in that state, it really was abandoned
+                undo.append(touching(self._place))
             # Only if the claim's own transaction has written the counter last.
             is_counted = Key(self.key).create_revision == kv.mod_revision, Key(counter).mod_revision == kv.mod_revision
-            await client.txn(compare=[is_claimed, *is_counted], success=[undo])
+            await client.txn(compare=[is_claimed, *is_counted], success=undo)
+
+    # -- after an abandoned delivery
 
     async def prepare(self) -> bool:
-        """Deal with an earlier delivery that left the job in its place. Returns whether to deliver it.
+        """Move the job instead of delivering it, because it may kill this consumer too. Returns True if it cannot be moved.
 
-        It goes to the back of the queue now, because it may kill this consumer too.
+        This claim then does not count. The first time, the job is due at once, because most workers die for other reasons.
         """
+        failure = Failure(self.attempt - 1, _ABANDONED, self._notes.abandonments + 1)
         is_dead = self.attempt > self._policy.attempts_max
-        place = self._next_place(0, is_dead=is_dead)
-        is_unchanged = Key(self.key).mod_revision == self.create_revision  # a write to the claim rejects a late move
+        delay_s = 0.0
+        if failure.abandonments > 1:
+            delay_s = self._policy.delay_after_s(self.attempt - 1)
+        place = self._next_place(delay_s, is_dead=is_dead)
         try:
-            result = await self._move_abandoned(place, is_unchanged, is_dead=is_dead)
+            result = await self._move_abandoned(self._stored.moves(place, failure, uncounts=not is_dead))
         except ApiError as error:
             if is_outage(self.backend, error):
                 raise
@@ -132,37 +152,35 @@ class InnerJob(InnerClaim):
                 await self._park(error)
                 return False
             return await self._locate(place, error)
-        if result.succeeded and is_dead:
-            self._log_death(self.attempt - 1)
-        self._place = place
-        self._placed_revision = result.revision
-        return result.succeeded and not is_dead
-
-    async def _move_abandoned(self, place: bytes, is_claimed: Compare, *, is_dead: bool) -> TxnResult:
-        """A quota, a permission or the limit on a request's size may allow the move only without the reason."""
-        client = self.session.client
+        if not (result.succeeded and result.results[0]):
+            return False
         if is_dead:
-            failure = Failure(
-                self.attempt - 1, "its consumer stopped or lost its lease, or the error could not be stored"
-            )
-            try:
-                return await client.do(self._move(place, is_claimed, failure))
-            except ApiError as error:
-                if is_outage(self.backend, error):
-                    raise
-        return await client.do(self._move(place, is_claimed))
+            self._log_death(self.attempt - 1)
+            return False
+        text = "job %s under %r was abandoned in attempt %d, and is delivered again in %g s: its process died, %s"
+        LOG.warning(text, self.id, self._keys.all, self.attempt - 1, delay_s, _WHY_LEASES_END)
+        if not delay_s:
+            self.moved_to = Waiting(result.revision, place, self._id)
+        return False
+
+    async def _move_abandoned(self, moves: tuple[Txn, Txn]) -> TxnResult:
+        client = self.session.client
+        is_unchanged = Key(self.key).mod_revision == self.create_revision  # a write to the claim rejects a late move
+        with_notes, without_notes = moves
+        try:
+            return await client.txn(compare=[is_unchanged], success=[with_notes])
+        except ApiError as error:
+            if is_outage(self.backend, error) or not error.retry_safe:
+                raise
+        return await client.txn(compare=[is_unchanged], success=[without_notes])
 
     async def _locate(self, place: bytes, error: ApiError) -> bool:
         """Find the job after a failed move to `place`, which may have been applied. Returns whether to deliver it."""
         if not error.retry_safe:
             touch = Put(self.key, keep_lease=True)  # the move fails if it arrives after this
-            result = await self.session.client.txn(compare=[self.held], success=[Get(place, keys_only=True), touch])
-            if not result.succeeded:
+            result = await self.session.client.txn(compare=[self.held, self._stored.is_in_place], success=[touch])
+            if not result.succeeded:  # it is lost, or was moved after all
                 return False
-            if moved := cast(RangePage, result.results[0]).kvs:
-                self._place = place
-                self._placed_revision = moved[0].mod_revision
-                return True
         LOG.warning("job %s could not be moved to %r, and is delivered again: %s", self.id, place, error)
         self._is_stuck = True
         return True
@@ -175,7 +193,7 @@ class InnerJob(InnerClaim):
         client = self.session.client
         place = self._place
         try:
-            park = Put(self.key, place.removeprefix(self._keys.all), self._own_lease)
+            park = Put(self.key, place.removeprefix(self._keys.all), self._stored.kv.lease)
             result = await client.txn(compare=[self.held, Key(place).exists], success=[park])
             if not result.succeeded:
                 return  # it is lost, or was moved after all
@@ -187,23 +205,52 @@ class InnerJob(InnerClaim):
             await self.session.orphan()
         self.end()
 
-    # -- ending its delivery
+    # -- acknowledging it
 
     async def ack(self, ops: tuple[Op, ...] = (), spent_s: float = 0) -> None:
         self._check_unsettled()
-        backend = self.session.client.backend
+        # A program that knows of the loss may have stopped early, and then expects another delivery.
+        may_be_late = not (self.is_loss_known or self.is_guarded)
         self.move_to(State.ACKNOWLEDGING)
         try:
-            with one_call(backend, f"acknowledging job {self.id}", spent_s), self.cancel_on_loss():
-                is_done = await retry_during_outage(backend, partial(self._send_ack, backend, ops))
+            await self._ack_while_held(ops, spent_s)
+        except JobLost as lost:
+            if not (may_be_late and await self._ack_late(ops, lost)):
+                raise
         finally:
             self.move_to(State.ACK_FAILED)  # no effect if the ack succeeded
+
+    async def _ack_while_held(self, ops: tuple[Op, ...], spent_s: float) -> None:
+        backend = self.session.client.backend
+        with one_call(backend, f"acknowledging job {self.id}", spent_s), self.cancel_on_loss():
+            is_done = await retry_during_outage(backend, partial(self._send_ack, backend, ops))
         if not is_done:
             self.lose("its lease has ended")
             self.check()
 
+    async def _ack_late(self, ops: tuple[Op, ...], lost: JobLost) -> bool:
+        """Try once to finish a job whose claim is lost. That succeeds if no other delivery has begun."""
+        if not self._is_of_this_store:  # its revisions mean nothing there
+            return False
+        stored = self._stored
+        request = Txn((stored.is_latest_delivery, stored.is_in_place), (*stored.removal(), *ops))
+        try:
+            with deadline(self.backend, CLEAN_UP_S, "no response"):
+                result = await self.backend.txn(request)
+        except ApiError as error:
+            lost.add_note(f"a late acknowledgement has failed: {error}")
+            return False
+        if result.succeeded:
+            self.move_to(State.DONE)
+            LOG.warning(
+                "job %s was finished only after it had been lost: perhaps its process %s", self.id, _WHY_LEASES_END
+            )
+        return result.succeeded
+
     async def ack_directly(self, backend: Backend) -> None:
         """Try once. If that fails, the end of the block repeats it."""
+        if self.state is not State.HELD or self._loss.happened:
+            return
         self.move_to(State.ACKNOWLEDGING)
         try:
             await self._send_ack(backend, ())
@@ -211,25 +258,42 @@ class InnerJob(InnerClaim):
             self.move_to(State.HELD)  # no effect if the ack succeeded
 
     async def _send_ack(self, backend: Backend, ops: tuple[Op, ...]) -> bool:
-        writes = Delete(self._place), Delete(self._attempts), Put(self.key, _DONE, keep_lease=True), *ops
-        result = await backend.txn(Txn((self.held, Key(self.key).value != _DONE), writes, (Get(self.key),)))
+        writes = *self._stored.removal(), Put(self.key, DONE, keep_lease=True), *ops
+        result = await backend.txn(Txn((self.held, Key(self.key).value != DONE), writes, (Get(self.key),)))
         is_done = result.succeeded
         if not is_done:  # an earlier attempt may have been applied
             found = cast(RangePage, result.results[0]).kvs
-            is_done = any(kv.lease == self.lease_id and kv.value == _DONE for kv in found)
+            is_done = any(kv.lease == self.lease_id and kv.value == DONE for kv in found)
         if is_done:
             self.move_to(State.DONE)
         return is_done
+
+    # -- giving it back
 
     async def release(self) -> None:
         self._check_unsettled()
         if self._is_stuck or self.attempt >= self._policy.attempts_max:  # it must not come back immediately
             await self._fail("its consumer released it")
         else:
-            await self.leave()
+            await self._leave_with(self._making_way())
+
+    async def defer(self, delay_s: float) -> None:
+        check_delay(delay_s)
+        self._check_unsettled()
+        place = self._next_place(max(delay_s, 0), is_dead=False)
+        try:
+            await self._leave_with(self._stored.moves(place, None, uncounts=True))
+        except ApiError:
+            await self._keep_claim()
+            raise
+        if self.was_gone:
+            self.lose("its lease has ended")
+            self.check()
 
     async def end_block(self, error: BaseException | None) -> None:
         """Called when the block ends with `error`. The caller then ends the claim."""
+        if self._has_timed_out and error is None:
+            self.check()
         if self.is_settled:
             return
         if error is None and self.state is State.HELD:
@@ -237,47 +301,70 @@ class InnerJob(InnerClaim):
         elif error is None:  # the body has caught the error of its own `ack`
             self.check()
             await self._fail("its acknowledgement failed")
-        elif isinstance(error, Exception) or self._is_stuck:  # otherwise it was cancelled, and needs no delay
+        elif isinstance(error, Exception) or self._is_stuck:
             await self._fail(described(error).removesuffix(": "))
+        elif not self.lost:  # it was cancelled, and needs no delay
+            await self.abandon(error, self._making_way()[0])
+
+    async def limit_time(self, limit_s: float, began: float) -> None:
+        """Fail the job when its time is up. This runs beside the program, which may hang in a thread."""
+        await anyio.sleep(max(0, began + limit_s - SYSTEM.monotonic()))
+        while self.state is State.ACKNOWLEDGING:  # noqa: ASYNC110  # the ack has a timeout of its own
+            await anyio.sleep(RETRY_S)
+        if self.is_settled:
+            return
+        reason = f"it took longer than time_limit_s, {limit_s:g} s"
+        LOG.warning("job %s under %r has failed in attempt %d: %s", self.id, self._keys.all, self.attempt, reason)
+        self._has_timed_out = True
+        self.lose(reason)
+        await self._retry_later(reason)
 
     async def _fail(self, reason: str) -> None:
-        """Schedule the next attempt, or make the job a dead letter."""
         if self.lost:  # another consumer may have it
             self.move_to(State.RELEASING)
-            return
+        else:
+            await self._retry_later(reason)
+
+    async def _retry_later(self, reason: str) -> None:
+        """Schedule the next attempt, or make the job a dead letter."""
         is_dead = self.attempt >= self._policy.attempts_max
         place = self._next_place(self._policy.delay_after_s(self.attempt), is_dead=is_dead)
+        failure = Failure(self.attempt, reason, self._notes.abandonments)
         try:
-            result = await self.leave(self._move(place, self.held, Failure(self.attempt, reason)))
+            result = await self._leave_with(self._stored.moves(place, failure))
         except ApiError as error:
             LOG.warning("job %s could not be moved to %r, and waits for its lease to end: %s", self.id, place, error)
-            await self.session.orphan()  # it must not come back in a tight loop
+            await self._keep_claim()
         else:
             was_moved = result and result.results[0]
             if is_dead and was_moved:
                 self._log_death(self.attempt)
+
+    def _making_way(self) -> Sequence[Txn]:
+        """For a job that is due again at once. It keeps its place only after its first attempt."""
+        if self.attempt == 1:
+            return [touching(self._place)]
+        return self._stored.moves(self._next_place(0, is_dead=False), None)
+
+    async def _leave_with(self, alternatives: Sequence[Txn]) -> TxnResult | None:
+        """End the claim, with the first of these writes that the server does not refuse."""
+        for preferred in alternatives[:-1]:
+            try:
+                return await self.leave(last_ops=(preferred,))
+            except ApiError as error:
+                if is_outage(self.backend, error) or not error.retry_safe:
+                    raise
+        return await self.leave(last_ops=(alternatives[-1],))
+
+    async def _keep_claim(self) -> None:
+        """Let the claim last until its lease ends, so that a job that cannot be moved does not come back in a tight loop."""
+        if self.session.lifetime.is_open:
+            await self.session.orphan()
 
     def _next_place(self, delay_s: float, *, is_dead: bool) -> bytes:
         if is_dead:
             return self._keys.dead + self._id
         return self._keys.retry(self._id, SYSTEM.unix_time(), delay_s)
 
-    def _move(self, place: bytes, is_claimed: Compare, failure: Failure | None = None) -> Txn:
-        """Build the transaction that moves the job. It has no effect once the job is acknowledged or deleted."""
-        ops: list[Op] = [Put(place, self.value, self._own_lease)]
-        if place != self._place:
-            ops.append(Delete(self._place))
-        if place.startswith(self._keys.dead):
-            ops.append(Delete(self._attempts))
-            if failure is not None:
-                ops.append(Put(self._keys.errors + self._id, failure.encode(), self._own_lease))
-        return Txn((is_claimed, Key(self._place).mod_revision == self._placed_revision), tuple(ops))
-
     def _log_death(self, attempts: int) -> None:
         LOG.warning("job %s is a dead letter under %r after attempt %d", self.id, self._keys.dead, attempts)
-
-
-def _attempts_of(counter: KeyValue) -> int:
-    """A version cannot decrease, so the value says how many of the writes do not count."""
-    uncounted = int(counter.value) if counter.value.isdigit() else 0
-    return counter.version - uncounted

@@ -1,17 +1,16 @@
 """A work queue: a job stays in the store until a consumer acknowledges it, so it is delivered at least once.
 
-job_keys.py has the layout, delivery.py chooses the next job, and inner_job.py ends a delivery.
+job_keys.py has the layout, enqueuing.py adds a job, delivery.py chooses the next one, and inner_job.py ends a delivery.
 """
 
 from __future__ import annotations
 
 import inspect
+import math
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from datetime import timedelta
-from functools import partial
 from typing import Final, TypedDict
-from weakref import WeakKeyDictionary
 
 from trimaran.api.errors import PermissionDenied
 from trimaran_client.background.calling import JobFunction
@@ -19,20 +18,23 @@ from trimaran_client.data.durations import seconds, whole_seconds
 from trimaran_client.data.kinds import check_async
 from trimaran_client.data.named import Named
 from trimaran_client.data.requests import Compare, Delete, Get, Key, KeyLike, Op, Put, encode_key, prefix_bounds
+from trimaran_client.data.wall_clock import DELAY_S_MAX
 from trimaran_client.life.closing import checked_stop_timeout
 from trimaran_client.life.timeouts import one_call
 from trimaran_client.locks.session import SessionClient
 from trimaran_client.process.system import SYSTEM
+from trimaran_client.queues.cancelling import cancel_job
 from trimaran_client.queues.consumer import Consumer, ConsumingWorker, JobForThread
-from trimaran_client.queues.delivery import Delivery, Source, read_together
+from trimaran_client.queues.delivery import Delivery, Source
+from trimaran_client.queues.enqueuing import Enqueuing, Once, producer_of
+from trimaran_client.queues.front import read_together
 from trimaran_client.queues.idle_line import IdleLine
 from trimaran_client.queues.job import Job
-from trimaran_client.queues.job_keys import Failure, QueueKeys, RetryPolicy
+from trimaran_client.queues.job_keys import Failure, QueueKeys, RetryPolicy, is_job_id
+from trimaran_client.queues.stats import QueueStats, read_stats
 
 #: How long a dead consumer keeps its job.
 JOB_TTL_S: Final = 10
-#: For each client: its clock's reading at the last ID, and how often that has repeated.
-_LAST_READING: Final[WeakKeyDictionary[object, tuple[int, int]]] = WeakKeyDictionary()
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,6 +59,7 @@ class WorkQueueOptions(TypedDict, total=False):
     retry_delay_max_s: float | timedelta | None
     attempts_max: int | None
     stop_timeout_s: float | timedelta | None
+    time_limit_s: float | timedelta | None
 
 
 class WorkQueue(Named):
@@ -72,16 +75,21 @@ class WorkQueue(Named):
         retry_delay_max_s: float | timedelta | None = None,
         attempts_max: int | None = None,
         stop_timeout_s: float | timedelta | None = None,
+        time_limit_s: float | timedelta | None = None,
     ) -> None:
         check_async(client)
         ttl_s = whole_seconds(ttl_s)
         if ttl_s <= 0:
             raise ValueError(f"ttl_s must be positive, got {ttl_s}")
+        time_limit_s = seconds(time_limit_s)
+        if time_limit_s is not None and not time_limit_s > 0:
+            raise ValueError(f"time_limit_s must be positive, or None for no limit, got {time_limit_s}")
         self._client = client
         self._keys = QueueKeys(encode_key(name))
         limit_s = checked_stop_timeout(stop_timeout_s)
         policy = RetryPolicy.of(ttl_s, seconds(retry_delay_s), seconds(retry_delay_max_s), attempts_max)
-        self._source = Source(client, self._keys, policy, ttl_s, limit_s, IdleLine(client, self._keys.idle), [])
+        idle_line = IdleLine(client, self._keys.idle)
+        self._source = Source(client, self._keys, policy, ttl_s, limit_s, time_limit_s, idle_line, [])
 
     def _shown_name(self) -> bytes:
         return self._keys.all[:-1]
@@ -98,10 +106,31 @@ class WorkQueue(Named):
                 `json.dumps(order).encode()`.
             delay_s: how long the job waits before it can be taken. By default, it is available immediately.
 
-        Raises the errors of `put`. If the call fails or is interrupted, the job may or may not have been
-        added.
+        It outlasts a failover or a restart within the store's timeout, and adds the job once. Raises the errors
+        of `put`. If the call fails or is interrupted, the job may or may not have been added: to repeat it
+        safely, use `enqueue_once`.
         """
-        return await enqueue_with(self._client, self._source, value, delay_s)
+        return await self._complete(start_enqueuing(self, value, delay_s))
+
+    async def enqueue_once(
+        self, key: KeyLike, value: bytes, *, within_s: float | timedelta, delay_s: float | timedelta = 0
+    ) -> str:
+        """Add a job, unless one was added with this `key` in the last `within_s`. Returns the ID of that one job.
+
+        >>> payments = store.work_queue("payments")
+        >>> first = payments.enqueue_once("evt_1042", b"paid", within_s=86400)
+        >>> payments.enqueue_once("evt_1042", b"paid", within_s=86400) == first
+        True
+
+        The time counts from the first call, whose `value` and `delay_s` apply. The key is kept even if the job
+        has been finished or cancelled, and may last a tenth longer. Otherwise this is like `enqueue`.
+        """
+        return await self._complete(start_enqueuing(self, value, delay_s, checked_once(self, key, within_s)))
+
+    async def _complete(self, enqueuing: Enqueuing) -> str:
+        if not await enqueuing.try_once(self._client):
+            await enqueuing.finish()
+        return enqueuing.job_id.decode()
 
     def enqueue_op(self, value: bytes, *, delay_s: float | timedelta = 0) -> Put:
         """Return the operation that adds a job, for a transaction that makes other changes or has conditions.
@@ -110,8 +139,8 @@ class WorkQueue(Named):
         >>> store.txn(success=[trimaran.Put("users/ada", b"new"), emails.enqueue_op(b"welcome ada")]).succeeded
         True
         """
-        job_id = _new_id(self._source)
-        return Put(self._keys.new(job_id.encode(), SYSTEM.unix_time(), seconds(delay_s)), value)
+        job_id = producer_of(self._client).new_id(seconds(delay_s))
+        return Put(self._keys.first_place(job_id), value)
 
     async def count(self) -> int:
         """Count the jobs that are waiting, delayed or in progress. Dead letters do not count.
@@ -119,12 +148,30 @@ class WorkQueue(Named):
         >>> store.work_queue("emails").count()
         0
         """
-        keys = self._keys
-        counts = [
-            Get(*each, count_only=True) for each in (prefix_bounds(keys.jobs), keys.retry_range, keys.delayed_range)
-        ]
-        *pages, claims = await read_together(self._client.backend, [*counts, Get(*prefix_bounds(keys.claims))])
-        return max(0, sum(page.count for page in pages) - sum(map(keys.is_parked, claims)))
+        stats = await self.stats()
+        return stats.ready + stats.scheduled + stats.running
+
+    async def stats(self) -> QueueStats:
+        """Count the jobs by their state, and tell how long the oldest ready one has waited. It reads only a few keys.
+
+        >>> emails = store.work_queue("emails")
+        >>> _ = emails.enqueue(b"a reminder", delay_s=3600)
+        >>> emails.stats()
+        QueueStats(ready=0, scheduled=1, running=0, dead=0, age_s=0.0)
+        """
+        return await read_stats(self._client.backend, self._keys)
+
+    async def cancel(self, job_id: str) -> bool:
+        """Delete a job that is waiting, delayed or running. Returns False if it is finished, a dead letter or unknown.
+
+        >>> emails = store.work_queue("emails")
+        >>> emails.cancel(emails.enqueue(b"a reminder", delay_s=3600))
+        True
+
+        A running job becomes `lost`, and its `ack` raises JobLost. Raises the errors of `delete`.
+        """
+        with one_call(self._client.backend, "cancel"):
+            return await cancel_job(self._client, self._keys, job_id.encode())
 
     def take(self, *, timeout_s: float | timedelta | None = None) -> Delivery:
         """Wait for a job, and hold it during a block. If the block ends normally, the job is finished, and is deleted.
@@ -147,7 +194,9 @@ class WorkQueue(Named):
         """
         return Delivery(self._source, seconds(timeout_s), None)
 
-    def consume(self, function: Callable[[Job], object]) -> Consumer:
+    def consume(
+        self, function: Callable[[Job], object], *, idle_timeout_s: float | timedelta | None = None
+    ) -> Consumer:
         """Add a consumer, which calls `function` with one job at a time, in the background.
 
         >>> import queue
@@ -160,16 +209,17 @@ class WorkQueue(Named):
 
         Each call is the body of a `take` block: a job is finished when the function returns, and is retried
         if it raises. The consumer logs errors, and continues until `stop` or until the store closes. It
-        does not keep its program running: end a script with `consumer.wait()`.
+        does not keep its program running: end a script with `consumer.wait()`. With `idle_timeout_s`, it stops
+        once no job has been ready for that long: pass 0 to work off a queue, and then end.
 
         An ordinary function runs in a thread, and calls the job's methods without `await`. With an async
         store, an async function runs in its event loop, and is cancelled if its job is lost. With a
-        blocking store, it runs under asyncio in a thread. Do not `await` the call of `consume` itself.
+        blocking store, it runs in one asyncio loop that all such functions share. Do not `await` the call of `consume` itself.
         """
         called = JobFunction(function, has_own_loop=False, is_consumer=True)
         if inspect.iscoroutinefunction(function):
-            return start_consumer(self._source, called, lambda job: job)
-        return start_consumer(self._source, called, JobForThread)
+            return start_consumer(self._source, called, lambda job: job, idle_timeout_s)
+        return start_consumer(self._source, called, JobForThread, idle_timeout_s)
 
     async def dead_letters(self, *, limit: int = 0, after: str = "") -> list[DeadLetter]:
         """List the jobs that have used up `attempts_max`, in the order of their IDs.
@@ -196,10 +246,13 @@ class WorkQueue(Named):
                 job = await self._client.get(self._keys.all + claim.value)
                 name = claim.key.removeprefix(claims)
                 values[name] = b"" if job is None else job.value  # an operator may have deleted it
-        return [
-            DeadLetter(name.decode(errors="backslashreplace"), values[name], *failures.get(name, ()))
-            for name in sorted(values)[: limit or None]
-        ]
+        letters = []
+        for name in sorted(values)[: limit or None]:
+            failure = failures.get(name, Failure())
+            letters.append(
+                DeadLetter(name.decode(errors="backslashreplace"), values[name], failure.attempts, failure.error)
+            )
+        return letters
 
     async def _failures(self, names: list[bytes]) -> dict[bytes, Failure]:
         """Those of the dead letters with these sorted IDs. A user may be allowed only the letters themselves."""
@@ -212,11 +265,10 @@ class WorkQueue(Named):
             return {}
         return {kv.key.removeprefix(prefix): Failure.decode(kv.value) for kv in page}
 
-    async def _remove_letter(self, name: bytes, condition: Compare, *more: Op) -> bool:
-        """Delete a dead letter that was moved, and its failure. A user may be allowed only the letters themselves."""
-        operations = [Delete(self._keys.dead + name), *more]
+    async def _change_letter(self, condition: Compare, operations: list[Op], notes: list[Op]) -> bool:
+        """A user may be allowed only the letters themselves, and not what is recorded about them."""
         try:
-            done = await self._client.txn(compare=[condition], success=[*operations, Delete(self._keys.errors + name)])
+            done = await self._client.txn(compare=[condition], success=[*operations, *notes])
         except PermissionDenied:
             done = await self._client.txn(compare=[condition], success=operations)
         return done.succeeded
@@ -228,13 +280,18 @@ class WorkQueue(Named):
         >>> for letter in emails.dead_letters():
         ...     _ = emails.requeue(letter.id)
         """
+        keys = self._keys
         name = job_id.encode()
         with one_call(self._client.backend, "requeue"):
-            kv = await self._client.get(self._keys.dead + name)
+            kv = await self._client.get(keys.dead + name)
             if kv is None:
                 return await self._unpark(name, discards=False)
-            retry = Put(self._keys.retry(name, SYSTEM.unix_time(), 0), kv.value, kv.lease)
-            return await self._remove_letter(name, Key(kv.key).mod_revision == kv.mod_revision, retry)
+            if not is_job_id(name):  # release 0.9 took any key for a job, but no consumer would take this one now
+                job_id = producer_of(self._client).new_id(0).decode()
+            place = keys.retry(job_id.encode(), SYSTEM.unix_time(), 0)
+            move: list[Op] = [Delete(kv.key), Put(place, kv.value, kv.lease)]
+            notes = [Delete(keys.errors + name), keys.noting_place(job_id.encode(), place, kv.lease)]
+            return await self._change_letter(Key(kv.key).mod_revision == kv.mod_revision, move, notes)
 
     async def discard(self, job_id: str) -> bool:
         """Delete a dead letter, given its `id`. Returns False if there is no such letter.
@@ -242,45 +299,48 @@ class WorkQueue(Named):
         >>> store.work_queue("emails").discard("no-such-id")
         False
         """
+        keys = self._keys
         name = job_id.encode()
+        notes = [Delete(keys.errors + name), *keys.deleting_notes(name)]
         with one_call(self._client.backend, "discard"):
-            if await self._remove_letter(name, Key(self._keys.dead + name).exists):
+            if await self._change_letter(Key(keys.dead + name).exists, [Delete(keys.dead + name)], notes):
                 return True
             return await self._unpark(name, discards=True)
 
     async def _unpark(self, name: bytes, *, discards: bool) -> bool:
-        claim = await self._client.get(self._keys.claims + name)
-        if claim is None or not self._keys.is_parked(claim):
+        keys = self._keys
+        claim = await self._client.get(keys.claims + name)
+        if claim is None or not keys.is_parked(claim):
             return False
-        deletes = [Delete(claim.key), Delete(self._keys.attempts + name)]
+        deletes: list[Op] = [Delete(claim.key), Delete(keys.attempts + name)]
+        notes: list[Op] = []
         if discards:
-            deletes.append(Delete(self._keys.all + claim.value))
-        result = await self._client.txn(compare=[Key(claim.key).mod_revision == claim.mod_revision], success=deletes)
-        return result.succeeded
+            deletes.append(Delete(keys.all + claim.value))
+            notes = keys.deleting_notes(name)
+        return await self._change_letter(Key(claim.key).mod_revision == claim.mod_revision, deletes, notes)
 
 
 def source_of(queue: WorkQueue) -> Source:
     return queue._source
 
 
-async def enqueue_with(client: SessionClient, source: Source, value: bytes, delay_s: float | timedelta) -> str:
-    """`WorkQueue.enqueue` through another view of its client, such as that of a calling thread."""
-    job_id = _new_id(source)
-    await client.put(source.keys.new(job_id.encode(), SYSTEM.unix_time(), seconds(delay_s)), value)
-    return job_id
+def start_enqueuing(queue: WorkQueue, value: bytes, delay_s: float | timedelta, once: Once | None = None) -> Enqueuing:
+    return Enqueuing(queue._client, queue._keys, value, seconds(delay_s), once)
 
 
-def start_consumer(source: Source, function: JobFunction, adapt: Callable[[Job], object]) -> Consumer:
-    take = partial(Delivery, source, None)
-    worker = ConsumingWorker(source.client.backend, source.keys.all, take, function, adapt, source.stop_timeout_s)
-    return Consumer(worker)
+def checked_once(queue: WorkQueue, key: KeyLike, within_s: float | timedelta) -> Once:
+    number = seconds(within_s)
+    if not 0 < number <= DELAY_S_MAX:
+        raise ValueError(f"within_s must be a positive number of seconds, at most {DELAY_S_MAX}, got {within_s!r}")
+    if not key:  # such as a missing header, which would make all requests one
+        raise ValueError(f"key must not be empty, got {key!r}")
+    return Once(queue._keys.once(encode_key(key)), math.ceil(number))
 
 
-def _new_id(source: Source) -> str:
-    """Make an ID that sorts after the client's earlier ones, even if its clock is coarse or frozen."""
-    owner = source.client.backend.lives or source.idle_line
-    now_ns = SYSTEM.unix_time_ns()
-    last_ns, repeats = _LAST_READING.get(owner, (0, 0))
-    repeats = repeats + 1 if now_ns == last_ns else 0
-    _LAST_READING[owner] = now_ns, repeats
-    return f"{now_ns + repeats:020}-{SYSTEM.random.getrandbits(32):08x}"
+def start_consumer(
+    source: Source, function: JobFunction, adapt: Callable[[Job], object], idle_timeout_s: float | timedelta | None
+) -> Consumer:
+    idle_s = seconds(idle_timeout_s)
+    if idle_s is not None and not idle_s >= 0:
+        raise ValueError(f"idle_timeout_s must be 0 or more seconds, got {idle_timeout_s!r}")
+    return Consumer(ConsumingWorker(source, function, adapt, idle_s))

@@ -46,6 +46,7 @@ from trimaran_client.queues.priority_queue import PriorityQueue as PriorityQueue
 from trimaran_client.queues.queue import Queue as Queue
 from trimaran_client.queues.queue import QueueBlocked as QueueBlocked
 from trimaran_client.queues.queue import QueueEmpty as QueueEmpty
+from trimaran_client.queues.stats import QueueStats as QueueStats
 from trimaran_client.queues.work_queue import DeadLetter as DeadLetter
 from trimaran_client.queues.work_queue import WorkQueue as WorkQueue
 from trimaran_client.recipes.barrier import Barrier as Barrier

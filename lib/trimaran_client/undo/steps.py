@@ -16,6 +16,7 @@ from trimaran.api.keyrange import KeyRange
 from trimaran.api.ttl_lease import is_ttl_lease
 from trimaran_client.calls.backend import Backend
 from trimaran_client.calls.scanning import PAGE_BYTES
+from trimaran_client.data.key_forms import JOB_ID, PERMIT
 from trimaran_client.data.values import KeyValue
 
 #: Returns the next KeyValues in key order; none at the end.
@@ -25,8 +26,8 @@ _PAGE_KEYS: Final = 1_000
 #: After this many lookups of single leases, the list of all leases is cheaper.
 _LOOKUPS_MAX: Final = 100
 _LEASES_CACHED_MAX: Final = 10_000
-_OF_A_CONSUMER: Final = re.compile(rb"/(claims/\d{20}-[0-9a-f]{8}|\.idle/[0-9a-f]{16}-[0-9a-f]+)\Z")
-#: How the key of a permit, a read-write lock or a barrier's waiter ends.
+_OF_A_CONSUMER: Final = re.compile(rb"/(claims/" + JOB_ID + rb"|\.idle/[0-9a-f]{16}-[0-9a-f]+)\Z")
+#: How the key of a read-write lock, a barrier's waiter or a permit of release 0.9 ends.
 _NANOSECONDS: Final = re.compile(rb"/\d{16,}\Z")
 
 
@@ -65,7 +66,7 @@ def _is_lock(kv: KeyValue | None) -> bool:
     """
     if kv is None or not kv.lease:
         return False
-    is_permit = not kv.value and _NANOSECONDS.search(kv.key)
+    is_permit = PERMIT.fullmatch(kv.key) or (not kv.value and _NANOSECONDS.search(kv.key))
     return bool(kv.key.endswith(b"/%x" % kv.lease) or _OF_A_CONSUMER.search(kv.key) or is_permit)
 
 

@@ -55,7 +55,6 @@ OBJECTS = {
     "Lock": (lambda c, s, k: c.lock(k), check),
     "Campaign": (lambda c, s, k: c.election(k).campaign(b"me"), check, lambda each: each.cancel_on_loss()),
     "Hold": (lambda c, s, k: recipes.RWMutex(s, k).write(), check),
-    "Permit": (lambda c, s, k: c.semaphore(k, 2), check),
     "Delivery": (lambda c, s, k: recipes.WorkQueue(c, k).take(), check),
     "DoubleBarrier": (lambda c, s, k: recipes.DoubleBarrier(s, k, 1),),
     "Cache": (
@@ -69,7 +68,7 @@ OBJECTS = {
     "LeasingClient": (lambda c, s, k: recipes.leasing(c, k + "/_leasing/"), lambda c: c.get_prefix("none")),
 }
 #: Their blocks give another object, so they cannot be used before they are entered.
-GIVE_ANOTHER = {"LockBlock", "Lock", "Campaign", "Hold", "Permit", "Delivery"}
+GIVE_ANOTHER = {"LockBlock", "Lock", "Campaign", "Hold", "Delivery"}
 
 
 def test_table_has_every_async_context_manager():

@@ -8,7 +8,8 @@ import { scan } from "./search.js";
 
 const SCANNED_MAX = 50_000;
 const PERIODIC = ".periodic";
-const JOB = /^(.*)\/(jobs|claims|\.dead|(?:retries|delayed)\/\d{16}\/\d+)\/(\d{20}-[0-9a-f]{8})$/s;
+const JOB = /^(.*)\/(jobs|claims|attempts|\.dead|\.failing|(?:retries|delayed)\/(\d{16})\/\d+)\/(0\d{19}-[0-9a-f]{8}(?:-\d{1,13})?)$/s;
+const PERMIT = /^(.*)\/\d+--?[0-9a-f]+-of-([1-9]\d{0,18})$/s;
 const VALUE = /^(.*)\/(?:(\d{5}\/(?:\+0*)?\d{16})|\d{19})$/s;
 const PARKED = /^(jobs|retries|delayed)\//;
 
@@ -21,9 +22,15 @@ export class RecipeScan {
   stoppedAt = null;
   periodic = [];
   deadLetters = [];
+  /** The jobs that have failed, and will be tried again. */
+  failing = [];
   #claims = [];
   #permits = [];
   #queues = new Map();
+  /** A job's note and claim come before its other keys. These have "name/id" for each. */
+  #noted = new Set();
+  #claimed = new Map();
+  #now_ms = Date.now();
 
   constructor(signal) {
     this.signal = signal;
@@ -44,12 +51,12 @@ export class RecipeScan {
     return this.stoppedAt?.startsWith(`${name}/`);
   }
 
-  /** Each lock's holder, and then its waiters in order. Omits a lock whose holder may not have been read. */
+  /** The holders of each lock or semaphore, and then its waiters in order. Omits one whose holders may not have been read. */
   get claims() {
     return this.#inLine(this.#claims);
   }
 
-  /** The same for semaphores and read-write locks. */
+  /** The same for read-write locks, and for the semaphores of release 0.9, which have no limit in their keys. */
   get permits() {
     return this.#inLine(this.#permits);
   }
@@ -79,10 +86,18 @@ export class RecipeScan {
     return { key: atob(key), token: Number(create_revision) };
   }
 
-  /** A dead letter's {attempts, error}. One that 0.8 has written, or that is parked, has neither. */
-  async failure({ name, id }) {
+  /** Whether the claim is among the oldest keys under its name, as many as its limit allows. */
+  async holds({ name, place, token, limit }) {
+    if (place > limit) return false;
+    const older = { key: btoa(`${name}/`), range_end: btoa(`${name}0`), max_create_revision: token - 1, keys_only: true };
+    const { kvs = [] } = await call("kv/range", { ...older, revision: this.revision, limit }, { signal: this.signal });
+    return kvs.length < limit;
+  }
+
+  /** The {attempts, error} of a dead letter or a failing job. A letter that 0.8 has written, or that is parked, has neither. */
+  async failure({ name, id }, folder = ".errors") {
     try {
-      return JSON.parse(asText(await this.value(`${name}/.errors/${id}`))) ?? {};
+      return JSON.parse(asText(await this.value(`${name}/${folder}/${id}`))) ?? {};
     } catch (error) {
       if (error instanceof SyntaxError) return {};
       throw error;
@@ -96,34 +111,54 @@ export class RecipeScan {
 
   async #add(key, kv) {
     const lease = BigInt(kv.lease ?? 0);
-    const [job, value] = [JOB.exec(key), VALUE.exec(key)];
+    const token = Number(kv.create_revision);
+    const [job, permit, value] = [JOB.exec(key), PERMIT.exec(key), VALUE.exec(key)];
     if (key.endsWith(PERIODIC)) this.periodic.push({ key, name: key.slice(0, -PERIODIC.length) });
     else if (job) await this.#addJob(job, kv);
-    else if (value && !lease) this.#queue(value[1], value[2] ? "priority" : "plain").depth++;
-    else if (value && !value[2]) this.#permits.push({ key, name: value[1], lease, token: Number(kv.create_revision) });
+    else if (permit && lease) this.#claims.push({ key, name: permit[1], lease, token, limit: Number(permit[2]) });
+    else if (value && !lease) this.#queue(value[1], value[2] ? "priority" : "plain").ready++;
+    else if (value && !value[2]) this.#permits.push({ key, name: value[1], lease, token });
     else if (lease && key.endsWith(`/${lease.toString(16)}`)) {
       const name = key.slice(0, key.lastIndexOf("/"));
-      if (!name.endsWith(PERIODIC)) this.#claims.push({ key, name, lease, token: Number(kv.create_revision) });
+      if (!name.endsWith(PERIODIC)) this.#claims.push({ key, name, lease, token, limit: 1 });
     }
   }
 
-  /** Parking a dead letter rewrites its claim, with the job's place as the value. */
-  async #addJob([key, name, place, id], kv) {
-    const queue = this.#queue(name, "work");
-    const claim = place === "claims" && kv.version !== "1" ? atob((await this.#first(key)).value ?? "") : "";
-    const isParked = PARKED.test(claim);
-    if (isParked) queue.depth--;
-    if (isParked || place === ".dead") {
-      queue.dead++;
-      this.deadLetters.push({ name, id, key: isParked ? `${name}/${claim}` : key });
+  async #addJob([key, name, place, due_ms, id], kv) {
+    const job = `${name}/${id}`;
+    if (place === ".failing") {
+      this.#noted.add(job);
+    } else if (place === "attempts") { // without this, the note is one that a consumer of 0.9 has left behind
+      if (!this.#noted.has(job)) return;
+      this.#queue(name, "work").failing++;
+      this.failing.push({ name, id });
+    } else if (place === "claims") { // parking a dead letter rewrites its claim, with the job's place as the value
+      const value = kv.version === "1" ? "" : atob((await this.#first(key)).value ?? "");
+      this.#claimed.set(job, value);
     } else {
-      queue[place === "claims" ? "taken" : "depth"]++;
+      this.#count({ name, id, key }, place === ".dead", Number(due_ms ?? id.slice(0, 14)), place !== "jobs");
+    }
+  }
+
+  #count(job, isDead, due_ms, isTimed) {
+    const queue = this.#queue(job.name, "work");
+    const claim = this.#claimed.get(`${job.name}/${job.id}`);
+    if (isDead || PARKED.test(claim ?? "")) {
+      queue.dead++;
+      this.deadLetters.push(job);
+    } else if (claim !== undefined) {
+      queue.running++;
+    } else if (isTimed && due_ms > this.#now_ms) {
+      queue.scheduled++;
+    } else {
+      queue.ready++;
+      queue.age_s = Math.max(queue.age_s ?? 0, Math.floor((this.#now_ms - due_ms) / 1000));
     }
   }
 
   #queue(name, kind) {
     const id = `${kind} ${name}`;
-    if (!this.#queues.has(id)) this.#queues.set(id, { name, kind, depth: 0, taken: 0, dead: 0 });
+    if (!this.#queues.has(id)) this.#queues.set(id, { name, kind, ready: 0, scheduled: 0, running: 0, failing: 0, dead: 0, age_s: null });
     return this.#queues.get(id);
   }
 }

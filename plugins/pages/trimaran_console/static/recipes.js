@@ -1,4 +1,4 @@
-// Locks and jobs: locks and elections, periodic jobs, queues and dead letters. It scans only on request, and never polls.
+// Locks and jobs: locks and elections, periodic jobs, queues, failing jobs and dead letters. It scans only on request, and never polls.
 
 import { PERMISSION_DENIED, call } from "./api.js";
 import { asText, shown, typed, untyped } from "./bytes.js";
@@ -61,27 +61,33 @@ async function tokenBase(signal) {
 function tables(found, base) {
   const tokenCell = (revision) => ({ number: base === null ? "" : String(base + BigInt(revision)) });
   return Promise.all([
-    section("Locks and elections", ["Name", "Role", "Label", "Lease", ...numbers("Token")], found.claims,
-      async ({ key, name, place, lease, token }) => [status(place === 1 && token === (await found.holder(name)).token ? "holder" : "waiter"),
-        line(await found.value(key)), leaseId(lease), tokenCell(token)]),
+    section("Locks, semaphores and elections", ["Name", "Role", "Label", "Lease", ...numbers("Token")], found.claims,
+      async (claim) => [status(await found.holds(claim) ? "holder" : "waiter"),
+        line(await found.value(claim.key)), leaseId(claim.lease), tokenCell(claim.token)]),
     blockers(found),
-    section("Semaphores and read-write locks, whose oldest entries hold them", ["Name", ...numbers("Place"), "Lease", ...numbers("Token")],
+    section("Read-write locks, whose oldest entries hold them", ["Name", ...numbers("Place"), "Lease", ...numbers("Token")],
       found.permits, ({ place, lease, token }) => [{ number: place }, leaseId(lease), tokenCell(token)]),
     section("Periodic jobs", ["Name", "State", "Started", "Ended", "Next", "Label", "Error"], found.periodic,
       async ({ key }) => runCells(await found.value(key), (await found.holder(key)).token)),
-    section("Queues", ["Name", "Kind", ...numbers("Depth", "Taken", "Dead")], found.queues, ({ name, kind, depth, taken, dead }) =>
-      [kind, ...[Math.max(0, depth), taken, dead].map((each) => ({ number: `${found.isCut(name) ? "≥ " : ""}${count(each)}` }))]),
-    section("Dead letters", ["Queue", "ID", "Value", ...numbers("Attempts"), "Last error"], found.deadLetters, async (letter) => {
-      const { attempts = "", error } = await found.failure(letter);
-      return [letter.id, keyLink(letter.key, line(await found.value(letter.key))), { number: String(attempts) },
-        error ? shown(new TextEncoder().encode(error), { line: true, bytes_max: ERROR_BYTES_MAX }) : ""];
+    section("Queues", ["Name", "Kind", ...numbers("Ready", "Scheduled", "Running", "Failing", "Dead", "Age (s)")], found.queues, (queue) => {
+      const counts = [queue.ready, queue.scheduled, queue.running, queue.failing, queue.dead];
+      const atLeast = found.isCut(queue.name) ? "≥ " : "";
+      return [queue.kind, ...counts.map((each) => ({ number: `${atLeast}${count(each)}` })), { number: queue.age_s === null ? "" : count(queue.age_s) }];
     }),
+    section("Failing jobs", ["Queue", "ID", ...numbers("Attempts"), "Last error"], found.failing,
+      async (job) => [job.id, ...failureCells(await found.failure(job, ".failing"))]),
+    section("Dead letters", ["Queue", "ID", "Value", ...numbers("Attempts"), "Last error"], found.deadLetters,
+      async (letter) => [letter.id, keyLink(letter.key, line(await found.value(letter.key))), ...failureCells(await found.failure(letter))]),
   ]);
+}
+
+function failureCells({ attempts = "", error }) {
+  return [{ number: String(attempts) }, error ? shown(new TextEncoder().encode(error), { line: true, bytes_max: ERROR_BYTES_MAX }) : ""];
 }
 
 /** Explains each line in which even the first entry waits, because there is an older key under its name. */
 async function blockers(found) {
-  const firsts = [...found.claims.slice(0, ROWS_MAX), ...found.permits.slice(0, ROWS_MAX)].filter(({ place }) => place === 1);
+  const firsts = [...found.claims.slice(0, ROWS_MAX), ...found.permits.slice(0, ROWS_MAX)].filter(({ place, limit = 1 }) => place === 1 && limit === 1);
   return h("div", {}, await Promise.all(firsts.map(async ({ name, token }) => {
     const holder = await found.holder(name);
     return holder.token < token ? h("p", { class: "warn" }, named(name), " waits for the older key ", keyLink(holder.key, named(holder.key)), ".") : null;

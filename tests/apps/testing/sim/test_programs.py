@@ -253,7 +253,10 @@ BUGS = [
     ),
     (
         Mutation(
-            "a semaphore admits one more", CLIENT + "locks.semaphore:Permit._wait", "== self._limit", "> self._limit"
+            "a semaphore admits one more",
+            CLIENT + "locks.claim_request:ClaimRequest.apply",
+            "<= self._holders_max",
+            "<= self._holders_max + (self._holders_max > 1)",
         ),
         lambda plan: has(plan, "semaphore"),
         "one holder",
@@ -281,8 +284,8 @@ BUGS = [
     (
         Mutation(
             "a failed job is dropped",
-            CLIENT + "queues.inner_job:InnerJob._move",
-            "[Put(place, self.value, self._own_lease)]",
+            CLIENT + "queues.stored_job:StoredJob.moves",
+            "[Put(place, self.kv.value, lease)]",
             "[]",
         ),
         lambda plan: has(plan, "work queue"),
@@ -292,8 +295,8 @@ BUGS = [
         Mutation(
             "a job is counted but never delivered",
             CLIENT + "queues.work_queue:WorkQueue.count",
-            "return max",
-            "return 1 + max",
+            "return stats.ready",
+            "return 1 + stats.ready",
         ),
         lambda plan: has(plan, "work queue"),
         "liveness",
@@ -339,7 +342,7 @@ BUGS = [
         "no period skipped",
     ),
     (
-        Mutation("a delay is ignored", "trimaran_client.queues.job_keys:QueueKeys.new", "if delay_s <= 0", "if True"),
+        Mutation("a delay is ignored", "trimaran_client.queues.job_keys:new_job_id", "if delay_s > 0", "if False"),
         lambda plan: has(plan, "work queue"),
         "no job early",
     ),

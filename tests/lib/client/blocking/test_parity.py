@@ -26,7 +26,6 @@ from trimaran_host.embedded.trio_node import open_node
 ENTERED_IN_PLACE = {
     "Campaign": ("BlockingElection", "campaign"),
     "Hold": ("BlockingRWMutex", "read"),
-    "Permit": ("BlockingClient", "semaphore"),
     "Delivery": ("BlockingWorkQueue", "take"),
     "connect": ("connect_blocking", ""),
 }

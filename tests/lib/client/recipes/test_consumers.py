@@ -167,7 +167,7 @@ def test_job_that_outlasts_the_limit_is_given_back_with_a_warning(server, caplog
     with trimaran.connect_blocking(server.client_urls) as client:
         start(client.work_queue("q", stop_timeout_s=0), lambda job: (jobs.append(job), finish.wait()))
         until(lambda: jobs)
-    assert (jobs[0].lost, left(server), caplog.text.count("stop_timeout_s")) == (True, ["attempts", "jobs", "jobs"], 1)
+    assert (jobs[0].lost, left(server), caplog.text.count("stop_timeout_s")) == (True, ["jobs", "jobs"], 1)
     finish.set()
 
 
@@ -179,7 +179,7 @@ def test_stop_keeps_the_job_of_a_thread_that_outlasts_the_limit(server):
     assert (jobs[0].lost, "claims" in left(server)) == (True, True)
     finish.set()
     consumer.wait()
-    assert left(server) == ["attempts", "jobs", "jobs"]
+    assert left(server) == ["jobs", "jobs"]
 
 
 @pytest.mark.parametrize("is_consumer", [False, True])
@@ -215,8 +215,9 @@ async def test_take_that_is_still_running_after_the_drain_gets_no_job(server, mo
         return await real(*arguments)
 
     async def late_claim(*arguments, real=Delivery._claim):
-        await real(*arguments)
+        job = await real(*arguments)
         await until_drained()
+        return job
 
     async def take():
         try:
@@ -273,7 +274,7 @@ async def test_async_function_is_cancelled_at_the_limit(server):
     async with trimaran.connect(server.client_urls) as client:
         client.work_queue("q", stop_timeout_s=0).consume(work)
         await began.wait()
-    assert left(server) == ["attempts", "jobs", "jobs"]
+    assert left(server) == ["jobs", "jobs"]
 
 
 async def test_closing_does_not_wait_for_the_closers_own_block(server):
@@ -331,7 +332,7 @@ def loop():
         ("queue.consume(work_in_process)", ["jobs"]),
         ("threading.Thread(target=loop, daemon=True).start()", ["jobs"]),
         ("threading.Thread(target=loop).start()", []),
-        ("(own := queue.take()).__enter__(); began.set()", ["attempts", "jobs", "jobs"]),
+        ("(own := queue.take()).__enter__(); began.set()", ["jobs", "jobs"]),
     ],
 )
 def test_exit_waits_for_the_current_job_and_takes_no_other(server, tmp_path, start, expected):
@@ -399,4 +400,4 @@ async def main():
 
 asyncio.run(main())
 """
-    assert (run(program, tmp_path, *server.client_urls), left(server)) == ([], ["attempts", "jobs", "jobs"])
+    assert (run(program, tmp_path, *server.client_urls), left(server)) == ([], ["jobs", "jobs"])

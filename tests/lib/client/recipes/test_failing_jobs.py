@@ -14,7 +14,7 @@ from trimaran import Put, errors
 from trimaran.recipes import DeadLetter, JobLost, QueueEmpty, WorkQueue
 from trimaran_client import Client, RangePage
 from trimaran_client.calls.backend import View
-from trimaran_client.queues import delivery
+from trimaran_client.queues import front
 from trimaran_client.queues.job_keys import RetryPolicy
 
 pytestmark = pytest.mark.anyio
@@ -34,6 +34,7 @@ async def consume(queue, way="raises"):
                 await job.release()
             elif way == "dies":
                 await job.session.client.lease_revoke(job.session.lease_id)
+                await job.wait_lost()
             else:
                 scope.cancel()
                 await anyio.sleep_forever()
@@ -51,7 +52,7 @@ async def assert_empty(queue):
 def clock(monkeypatch):
     """The consumers' time of day."""
     clock = SimpleNamespace(now=1e9)
-    monkeypatch.setattr("trimaran_client.process.system.SYSTEM.unix_time", lambda: clock.now)
+    monkeypatch.setattr("trimaran_client.process.system.SYSTEM.unix_time_ns", lambda: int(clock.now * 1000) * 10**6)
     return clock
 
 
@@ -110,7 +111,7 @@ def test_default_delay_stays_within_the_ttl_and_invalid_options_are_refused():
 
 async def test_consumer_whose_clock_is_ahead_does_not_hide_a_job(end, clock, monkeypatch):
     monkeypatch.setattr("trimaran_client.queues.delivery._CANDIDATES", 1)
-    monkeypatch.setattr("trimaran_client.queues.delivery._CLAIMS_MARGIN", 0)
+    monkeypatch.setattr("trimaran_client.queues.front._CLAIMS_MARGIN", 0)
     async with clients(end, 1) as [client]:
         queue = WorkQueue(client, end.key("q"), retry_delay_s=1000)
         ids = [await queue.enqueue(b"bad") for _ in range(2)]
@@ -130,7 +131,7 @@ async def test_take_reads_no_more_keys_when_more_jobs_wait_or_have_failed(end, m
             return result
 
     monkeypatch.setattr("trimaran_client.queues.delivery._CANDIDATES", 2)
-    monkeypatch.setattr("trimaran_client.queues.delivery._CLAIMS_MARGIN", 0)
+    monkeypatch.setattr("trimaran_client.queues.front._CLAIMS_MARGIN", 0)
     async with clients(end, 1) as [client]:
         counting, costs = Counting(client.backend), []
         queue = WorkQueue(Client(counting), end.key("q"), retry_delay_s=1000)
@@ -222,7 +223,7 @@ async def test_job_that_cannot_be_moved_is_kept_and_reported(end, caplog):
 async def test_take_that_has_time_only_for_a_dead_letter_reports_an_empty_queue(end, monkeypatch):
     async with clients(end, 1) as [whole]:
         client, left_s = whole.namespace(end.key()), iter([60])
-        await client.txn(success=[Put(f"q/{part}/{n}") for part in ("jobs", "attempts") for n in range(3)])
+        await client.txn(success=[Put(f"q/{part}/{n:020}-00000000") for part in ("jobs", "attempts") for n in range(3)])
         monkeypatch.setattr("trimaran_client.queues.delivery.left_s", lambda: next(left_s, 0))
         await assert_empty(queue := WorkQueue(client, "q", attempts_max=1))
         assert await queue.count() == 2
@@ -321,7 +322,7 @@ async def test_delayed_job_waits_for_its_time(end, clock):
 async def test_waiting_consumer_notices_a_delayed_job_after_a_suspend(end, clock, monkeypatch):
     async def enqueue_and_suspend():
         await queue.enqueue(b"good", delay_s=3600)
-        monkeypatch.setattr(delivery, "read_together", read := AsyncMock(wraps=delivery.read_together))
+        monkeypatch.setattr(front, "read_together", read := AsyncMock(wraps=front.read_together))
         while read.call_count < 3:
             await anyio.sleep(0.01)
         clock.now += 3600

@@ -9,7 +9,7 @@ import trimaran
 from tests.apps.host.shared.hosts import until
 from tests.lib.client.recipes.several import HOLDS, client_of
 from trimaran import recipes
-from trimaran_client.blocking.waiting import LOSSES
+from trimaran_client.blocking.waiting import losses
 from trimaran_client.locks import block, inner_claim
 from trimaran_client.process.system import SYSTEM
 
@@ -107,12 +107,12 @@ async def test_giving_it_up_inside_the_block_is_no_loss(end):
 def test_loss_that_cannot_interrupt_the_thread_is_raised_once_at_the_end(node):
     with node.lock("orders") as lock, pytest.raises(recipes.LockLost), lock.cancel_on_loss():  # noqa: PT012
         threading.Thread(target=node.delete, args=[lock.key]).start()
-        until(lambda: LOSSES.outcomes[-1].is_done)
+        until(lambda: losses().outcomes[-1].is_done)
 
 
 def test_loss_that_has_interrupted_the_thread_is_not_raised_again(node):
     with node.lock("orders") as lock, lock.cancel_on_loss():
         threading.Thread(target=node.delete, args=[lock.key]).start()
-        until(lambda: LOSSES.outcomes[-1].is_done)
+        until(lambda: losses().outcomes[-1].is_done)
         with pytest.raises(recipes.LockLost):
             node.get("key")

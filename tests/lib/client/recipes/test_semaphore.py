@@ -3,9 +3,10 @@
 import anyio
 import pytest
 
+from tests.lib.client.ends import SOON_S
 from tests.lib.client.recipes.several import clients, keys, until_keys
 from trimaran import Delete
-from trimaran.recipes import LockLost
+from trimaran.recipes import Contender, LockLost
 from trimaran_client.base_client import BaseClient
 
 pytestmark = pytest.mark.anyio
@@ -86,7 +87,7 @@ async def test_permit_of_a_dead_holder_goes_to_the_next_waiter(end):
 
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(expire)
-            async with other.semaphore(name, 1) as permit:
+            async with other.semaphore(name, 1, timeout_s=SOON_S) as permit:
                 assert permit.fencing_token > dead.fencing_token
                 assert not await client.txn(compare=[dead.held])
         await dead.wait_lost()
@@ -101,3 +102,32 @@ async def test_session_holds_several_permits_while_the_clock_stands_still(end, m
         async with session.semaphore(name, 3), session.semaphore(name, 3), client.semaphore(name, 3):
             assert len(await keys(client, name)) == 3
         assert not await keys(client, name)
+
+
+async def test_semaphore_is_a_reusable_lock_with_labels_holders_and_waiters(end):
+    name, leave = end.key("s"), anyio.Event()
+    async with clients(end, 1) as [client], anyio.create_task_group() as tasks:
+        semaphore = client.semaphore(name, 2, label="export")
+
+        @semaphore
+        async def export():
+            await leave.wait()
+
+        for number in range(3):
+            tasks.start_soon(export)
+            kvs = await until_keys(client, name, number + 1)
+        contenders = [Contender("export", kv.lease, kv.create_revision) for kv in kvs]
+        assert (await semaphore.holders(), await semaphore.waiters()) == (contenders[:2], contenders[2:])
+        assert await semaphore.holder() == contenders[0]
+        leave.set()
+
+
+async def test_nested_permits_beyond_the_limit_raise_instead_of_hanging(end):
+    async with clients(end, 1) as [client], client.session() as session:
+        semaphore = client.semaphore(end.key("s"), 2)
+        async with semaphore, semaphore:
+            with pytest.raises(RuntimeError, match="already held"):
+                await semaphore.__aenter__()
+            assert not await session.semaphore(end.key("s"), 2).try_acquire()
+        async with semaphore:
+            assert await session.semaphore(end.key("s"), 2).try_acquire()

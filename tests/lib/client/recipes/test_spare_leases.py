@@ -68,7 +68,7 @@ async def exists(client, lease_id):
     return (await client.lease_time_to_live(lease_id)).exists
 
 
-@pytest.mark.parametrize(("use", "expected"), [(lock, {"write": 20}), (job, {"write": 40, "read": 10})])
+@pytest.mark.parametrize(("use", "expected"), [(lock, {"write": 20}), (job, {"write": 40, "read": 11})])
 async def test_lock_takes_two_writes_and_a_job_four(end, use, expected):
     async with client_of(end) as opened:
         client = Client(counting := Counting(opened.backend))

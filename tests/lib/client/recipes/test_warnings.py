@@ -59,11 +59,15 @@ async def test_loss_that_cancels_the_block_is_not_logged(end, logged):
 
 
 async def test_expired_job_mentions_the_event_loop_and_no_restart(end, outlast_ttl):
+    async def work():
+        async with client.work_queue("jobs").take() as job:
+            outlast_ttl()
+            job.check()
+
     async with client_of(end) as client:
         await client.work_queue("jobs").enqueue(b"")
         with pytest.raises(recipes.JobLost, match=r"blocked event loop\)$"):
-            async with client.work_queue("jobs").take():
-                outlast_ttl()
+            await work()
 
 
 @pytest.mark.parametrize("kind", HOLDS)

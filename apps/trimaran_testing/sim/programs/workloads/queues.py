@@ -34,6 +34,8 @@ IN_ORDER: Final = "first in, first out"
 NOT_EARLY: Final = "no job early"
 _QUEUES, _JOBS, _DONE = b"r/queues/", b"r/jobs", b"r/done/"
 _ATTEMPTS_MAX: Final = 3
+#: Longer than any run.
+_KEY_TTL_S: Final = 1_000_000
 
 
 class _Values:
@@ -151,6 +153,7 @@ class _Jobs:
         self.enqueued: list[bytes] = []
         self.acknowledged: list[bytes] = []
         self.due_us: dict[bytes, int] = {}
+        self.cancelled: list[bytes] = []
         world.programs.final_checks.append(self._check)
 
     def _check(self, truth: Truth) -> None:
@@ -158,6 +161,8 @@ class _Jobs:
         found = Counter([*done, *values_of(truth.final(_JOBS + b"/")).values()])
         if wrong := {value: found[value] for value in [*self.enqueued, *done] if found[value] != 1}:
             raise Violation(NO_JOB_LOST, f"each job must be done or queued once, but the counts are {wrong}")
+        if survived := [value for value in self.cancelled if found[value]]:
+            raise Violation(NO_JOB_LOST, f"{survived} were cancelled, but are done or queued")
         if not_done := [value for value in self.acknowledged if value not in done]:
             raise Violation(NO_JOB_LOST, f"{not_done} were acknowledged, but their writes are missing")
 
@@ -178,15 +183,12 @@ async def use_work_queue(program: Program) -> None:
         elif drawn < 0.6:
             await _take(program, queue, jobs)
         elif drawn < 0.7:
-            await program.attempt("count", queue.count)
+            await program.attempt("stats", queue.stats)
             letters = await program.attempt("dead letters", queue.dead_letters)
             for letter in letters.value if letters else ():
                 await program.attempt("requeue", partial(queue.requeue, letter.id))
         else:
-            delay_s = 2 if drawn > 0.9 else 0
-            jobs.due_us[value] = program.world.loop.now_us + delay_s * SECOND_US - 1_000  # keys have milliseconds
-            if await program.attempt("enqueue job", partial(queue.enqueue, value, delay_s=delay_s)):
-                jobs.enqueued.append(value)
+            await _add_job(program, queue, jobs, value, delay_s=2 if drawn > 0.9 else 0)
     fewest = 0
     while count := await program.repeat("count", queue.count):  # it never ends if a job is hidden
         if count < fewest:
@@ -194,6 +196,31 @@ async def use_work_queue(program: Program) -> None:
         fewest = min(count, fewest or count)
         await _take(program, queue, jobs)
     await program.linger()
+
+
+async def _add_job(program: Program, queue: WorkQueue, jobs: _Jobs, value: bytes, delay_s: int) -> None:
+    """Add a job, sometimes by repeated calls with a key, and sometimes cancel it."""
+    jobs.due_us[value] = program.world.loop.now_us + delay_s * SECOND_US - 1_000  # keys have milliseconds
+    add = partial(queue.enqueue, value, delay_s=delay_s)
+    has_key = program.random.random() < 0.3
+    if has_key:
+        add = partial(queue.enqueue_once, value, value, within_s=_KEY_TTL_S, delay_s=delay_s)
+    added = await program.attempt("enqueue job", add)
+    if has_key:
+        repeated = await program.attempt("enqueue job", add)
+        if added and repeated and added.value != repeated.value:
+            program.fail(NO_JOB_LOST, f"the key {value!r} has given the jobs {added.value} and {repeated.value}")
+        added = added or repeated
+    if not added:
+        return
+    if program.random.random() < 0.2:
+        cancelled = await program.attempt("cancel job", partial(queue.cancel, added.value))
+        if not cancelled:  # it may have been applied
+            return
+        if cancelled.value:
+            jobs.cancelled.append(value)
+            return
+    jobs.enqueued.append(value)
 
 
 async def _consume(program: Program, jobs: _Jobs, job: Job) -> None:
@@ -220,7 +247,7 @@ async def _take(program: Program, queue: WorkQueue, jobs: _Jobs) -> None:
 
 
 async def _process(program: Program, job: Job, jobs: _Jobs) -> Exception | None:
-    """Work on a job, then randomly fail, release or acknowledge it. Returns the error with which its block ends."""
+    """Work on a job, then randomly fail, release, defer or acknowledge it. Returns the error with which its block ends."""
     holder, drawn = (
         Holder(program, job.key, lambda: job.lost, job.held),
         1 if program.world.draining else program.random.random(),
@@ -229,8 +256,10 @@ async def _process(program: Program, job: Job, jobs: _Jobs) -> Exception | None:
         await until_lost(program, job, partial(work, holder))
     if drawn < 0.3:
         return RuntimeError("the work has failed")
-    if drawn < 0.5:
+    if drawn < 0.4:
         outcome = await program.attempt("release job", job.release, RELEASE_S)
+    elif drawn < 0.5:
+        outcome = await program.attempt("defer job", partial(job.defer, 0.5), RELEASE_S)
     elif outcome := await program.attempt("ack", partial(job.ack, Put(_DONE + job.value))):
         jobs.acknowledged.append(job.value)
     return outcome.error

@@ -1,0 +1,229 @@
+"""Adds a job exactly once, even if a response is lost.
+
+Repeating the write would not do: the first may have been applied, and its job finished since, or it may still be on its way.
+So each write has the condition that a *fence*, a key of the queue, has not changed since a revision that the producer has
+seen. After an error that leaves the outcome open, the producer
+
+1. writes the fence, after which the earlier request can no longer be applied,
+2. looks for the job's key in the history between that revision and the fence,
+3. and repeats the write only if it is not there.
+
+In the usual case, that is one request, which needs no event loop (`try_once`).
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from functools import partial
+from math import inf
+from typing import Final, NamedTuple, cast
+from weakref import WeakKeyDictionary
+
+from trimaran.api.errors import ApiError, LeaseNotFound, PermissionDenied
+from trimaran_client.base_client import BaseClient
+from trimaran_client.calls.backend import CALL_METADATA
+from trimaran_client.calls.outage import is_inconclusive, retry_during_outage
+from trimaran_client.calls.watching import outlasting
+from trimaran_client.data.requests import Get, Key, Op, Put, Txn, fresh
+from trimaran_client.data.values import RangePage, StoreReplaced, TxnResult
+from trimaran_client.leases import lease_expiry
+from trimaran_client.life.timeouts import left_s, one_call, shared_deadline
+from trimaran_client.process.system import SYSTEM
+from trimaran_client.queues.job_keys import QueueKeys, new_job_id
+
+#: The history after an older revision may have been compacted, so the producer reads a new one.
+_REVISION_AGE_S_MAX: Final = 10.0
+#: etcd checks the permission for all keys of a lease whenever it gets another.
+_KEYS_PER_LEASE: Final = 256
+
+
+@dataclass(slots=True)
+class _SharedLease:
+    """A lease for the keys of `enqueue_once`. Until `usable_until`, it has at least their time left."""
+
+    id: int
+    usable_until: float
+    uses: int = 0
+
+    @property
+    def is_usable(self) -> bool:
+        return self.uses < _KEYS_PER_LEASE and lease_expiry.now() < self.usable_until
+
+
+@dataclass(slots=True)
+class Producer:
+    """What the enqueues of one client share. Threads use it without a lock: a lost update costs only a request."""
+
+    #: Its clock's reading at the last ID, and how often that has repeated.
+    last_reading: tuple[int, int] = (0, 0)
+    #: A revision of the store, and until when it counts as recent.
+    seen: tuple[int, float] = (0, -inf)
+    #: By the time for which they keep a key.
+    leases: dict[int, _SharedLease] = field(default_factory=dict)
+
+    def new_id(self, delay_s: float) -> bytes:
+        """Make an ID that sorts after the client's earlier ones, even if its clock is coarse or frozen."""
+        now_ns = SYSTEM.unix_time_ns()
+        last_ns, repeats = self.last_reading
+        repeats = repeats + 1 if now_ns == last_ns else 0
+        self.last_reading = now_ns, repeats
+        return new_job_id(now_ns + repeats, SYSTEM.random.getrandbits(32), delay_s)
+
+
+_PRODUCERS: Final[WeakKeyDictionary[object, Producer]] = WeakKeyDictionary()
+
+
+def producer_of(client: BaseClient) -> Producer:
+    owner = client.backend.lives or client.backend
+    return _PRODUCERS.get(owner) or _PRODUCERS.setdefault(owner, Producer())
+
+
+class Once(NamedTuple):
+    """The arguments of `enqueue_once`. `key` is the store's key for the program's."""
+
+    key: bytes
+    within_s: int
+
+
+class Enqueuing:
+    """One call. If `try_once` returns False, `finish` must follow. Then `job_id` is the result."""
+
+    def __init__(self, client: BaseClient, keys: QueueKeys, value: bytes, delay_s: float, once: Once | None) -> None:
+        self._client = client
+        self._producer = producer_of(client)
+        self.job_id = self._producer.new_id(delay_s)
+        self._key = keys.first_place(self.job_id)
+        self._value = value
+        self._fence = keys.fence(self.job_id)
+        self._once = once
+        self._began = SYSTEM.monotonic()
+        #: The next write requires that the fence is no newer than this.
+        self._revision = 0
+        #: The error of a write that may have been applied.
+        self._doubt: ApiError | None = None
+        self._denial: PermissionDenied | None = None
+
+    async def try_once(self, client: BaseClient) -> bool:
+        """Send at most one request, through any view of the client. Returns whether the call is complete."""
+        revision, recent_until = self._producer.seen
+        if lease_expiry.now() >= recent_until:
+            return False
+        self._revision = revision
+        lease_id = self._shared_lease()
+        if self._once and not lease_id:
+            return False
+        return await self._write(client, lease_id)
+
+    async def finish(self) -> None:
+        with shared_deadline(self._client.backend, self._spent_s):
+            while not await self._next_step():
+                pass
+
+    @property
+    def _spent_s(self) -> float:
+        return SYSTEM.monotonic() - self._began
+
+    async def _next_step(self) -> bool:
+        """Returns whether the call is complete."""
+        client = self._client
+        if self._doubt:
+            return await self._resolve(self._doubt)
+        if self._denial:
+            if self._once:
+                raise self._denial
+            await client.put(self._key, self._value)  # a producer that may only write gets no retry
+            return True
+        if not self._revision:
+            try:
+                page = await client.request(fresh(Get(self._fence, count_only=True)))
+            except PermissionDenied as error:
+                self._denial = error
+                return False
+            self._revision = page.revision
+        lease_id = self._shared_lease()
+        if self._once and not lease_id:
+            lease_id = await self._grant_lease(self._once.within_s)
+        return await self._write(client, lease_id)
+
+    async def _write(self, client: BaseClient, lease_id: int) -> bool:
+        add: Op = Put(self._key, self._value)
+        if self._once:
+            key = self._once.key
+            add = Txn((Key(key).missing,), (Put(key, self.job_id, lease_id), add), (Get(key),))
+        is_not_fenced = Key(self._fence).mod_revision < self._revision + 1
+        try:
+            result = await client.backend.txn(Txn((is_not_fenced,), (add,)))
+        except PermissionDenied as error:
+            self._denial = error
+            return False
+        except LeaseNotFound:  # the shared lease was revoked, or has expired during an outage
+            self._producer.leases = {}
+            return False
+        except ApiError as error:
+            if error.retry_safe or not is_inconclusive(client.backend, error):
+                raise
+            self._doubt = error
+            return False
+        self._revision = result.revision
+        self._producer.seen = result.revision, lease_expiry.now() + _REVISION_AGE_S_MAX
+        if self._once and result.succeeded:
+            added = cast(TxnResult, result.results[0])
+            if not added.succeeded:
+                self.job_id = cast(RangePage, added.results[0]).kvs[0].value
+        return result.succeeded
+
+    # -- after a write with an unknown outcome
+
+    async def _resolve(self, doubt: ApiError) -> bool:
+        """Returns whether that write was applied. Raises `doubt` if that stays unknown."""
+        if left_s() <= 0:
+            raise doubt
+        try:
+            with one_call(self._client.backend, "enqueue", self._spent_s):
+                was_applied = await self._fence_off()
+        except ApiError as error:  # its `retry_safe` would be about another request
+            raise doubt from error
+        self._doubt = None
+        return was_applied
+
+    async def _fence_off(self) -> bool:
+        client = self._client
+        send = partial(client.txn, success=[Put(self._fence), Get(self._key, count_only=True)])
+        fenced = await retry_during_outage(client.backend, send, is_transient=is_inconclusive)
+        if cast(RangePage, fenced.results[1]).count:
+            return True
+        if fenced.revision <= self._revision:
+            raise StoreReplaced(0)
+        # One range has both keys, so the fence's event shows that the history is complete.
+        changes = client.watch_range(self._fence, self._key + b"\0", start_revision=self._revision + 1, deletes=False)
+        async with outlasting(changes):
+            async for event in changes:
+                if event.kv.key == self._key:
+                    return True
+                if event.revision >= fenced.revision:
+                    break
+        self._revision = fenced.revision
+        return False
+
+    # -- the lease of `enqueue_once`
+
+    def _shared_lease(self) -> int:
+        """0 if there is none. Metadata may name another user, who could not add to the lease."""
+        if self._once is None or CALL_METADATA.get():
+            return 0
+        lease = self._producer.leases.get(self._once.within_s)
+        if lease is None or not lease.is_usable:
+            return 0
+        lease.uses += 1
+        return lease.id
+
+    async def _grant_lease(self, within_s: int) -> int:
+        backend = self._client.backend
+        shared_s = within_s // 10
+        asked_at = lease_expiry.now()
+        grant = partial(backend.lease_grant, within_s + shared_s, 0)
+        granted = await retry_during_outage(backend, grant, is_transient=is_inconclusive)
+        if not CALL_METADATA.get():
+            usable = {each: lease for each, lease in self._producer.leases.copy().items() if lease.is_usable}
+            self._producer.leases = usable | {within_s: _SharedLease(granted.id, asked_at + shared_s)}
+        return granted.id
