@@ -346,6 +346,6 @@ class ServiceCalls:
 
 
 def _checked_ttl(ttl_s: object) -> int:
-    if isinstance(ttl_s, int | SupportsIndex) or (isinstance(ttl_s, float) and ttl_s.is_integer()):
+    if isinstance(ttl_s, int | SupportsIndex):
         return int(ttl_s)
     raise TypeError(f"ttl_s must be a number of seconds, got {ttl_s!r}")

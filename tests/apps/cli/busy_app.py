@@ -73,7 +73,9 @@ def _locks(client, enter):
         client.put(f"app/deploy/{lease:x}", label, lease=client.lease_grant(600, lease_id=lease).id)
     client.put("app/stuck/note", b"blocks the lock")
     client.put("app/stuck/1", b"web-4", lease=1)
-    enter(client.semaphore("app/slots", 2, ttl_s=600))
+    for label in ("web-5", "web-6"):
+        enter(client.semaphore("app/slots", 2, ttl_s=600, label=label))
+    client.put("app/slots/1-1-of-2", b"web-7", lease=1)
     enter(recipes.BlockingRWMutex(enter(client.session(ttl_s=600)), "app/schema").read())
 
 
@@ -87,6 +89,7 @@ def _queues(client, enter):
     with suppress(ZeroDivisionError), mail.take():
         raise ZeroDivisionError
     enter(mail.take())
+    client.put(f"app/mail/.failing/{0:020}-00000000", b"{}")  # as if a consumer of 0.9 had finished the job
     for priority in range(20):  # more than the first page of a scan
         client.queue("app/events").enqueue(b"v")
         recipes.BlockingPriorityQueue(client, "app/tickets").enqueue(b"v", priority)

@@ -12,6 +12,7 @@ from tests.apps.cli.busy_app import HOSTILE, REQUEST_BYTES_MAX, busy_app, dead_l
 from tests.apps.cli.ctl import trimaran
 from trimaran import connect_blocking, open_store_blocking
 from trimaran_client.calls.scanning import Pages
+from trimaran_client.process.system import SYSTEM
 
 pytestmark = pytest.mark.long
 
@@ -37,6 +38,9 @@ def test_holders_come_before_their_waiters(store):
         ("app/deploy", "waiter", ""),
         ("app/deploy/eu", "holder", "web-2"),
         ("app/primary", "holder", "db-1"),
+        ("app/slots", "holder", "web-5"),
+        ("app/slots", "holder", "web-6"),
+        ("app/slots", "waiter", "web-7"),
         ("app/stuck", "waiter", "web-4"),
     ]
 
@@ -50,11 +54,14 @@ def test_periodic_jobs_show_the_state_of_their_last_run(store):
 
 
 def test_queues_show_their_depth_and_semaphores_are_not_queues(store):
-    assert trimaran(store, "list", "queues", "app/").out.splitlines() == [
-        "NAME         KIND      DEPTH  TAKEN  DEAD",
-        "app/events   plain        20      0     0",
-        "app/mail     work          4      1     2",
-        "app/tickets  priority     20      0     0",
+    rows = [line.split() for line in trimaran(store, "list", "queues", "app/").out.splitlines()]
+    age_s = rows[2][7]
+    assert age_s.isdigit()
+    assert rows == [
+        ["NAME", "KIND", "DEPTH", "TAKEN", "DEAD", "READY", "SCHEDULED", "AGE_S", "FAILING", "ERROR"],
+        ["app/events", "plain", "20", "0", "0", "20", "0", "-", "0", "-"],
+        ["app/mail", "work", "4", "1", "2", "1", "2", age_s, "1", "ZeroDivisionError"],
+        ["app/tickets", "priority", "20", "0", "0", "20", "0", "-", "0", "-"],
     ]
     assert store.client.work_queue("app/mail").count() == 4
 
@@ -67,6 +74,7 @@ def test_limit_keeps_the_first_rows_and_says_so(store, words):
 
 
 def test_lists_are_the_same_if_pages_have_no_leases_as_in_etcd_3_7(store, monkeypatch):
+    monkeypatch.setattr(SYSTEM, "unix_time", lambda now=SYSTEM.unix_time(): now)  # noqa: B008  # ages must not change
     expected, next_page = {noun: listed(store, "list", noun) for noun in ("locks", "queues")}, Pages.next_page
 
     async def without_leases(pages):
@@ -115,6 +123,29 @@ def test_a_dead_letter_is_requeued_once(store, name):
     assert trimaran(store, "dead-letter", "list", name).out == "No dead letters found.\n"
     with store.client.work_queue(name).take() as job:
         assert (job.id, job.attempt) == (job_id, 1)
+
+
+@pytest.mark.parametrize("name", ["discarded/moved", "discarded/parked"])
+def test_a_dead_letter_is_discarded(store, name):
+    job_id = parked_letter(store.client, name) if "parked" in name else dead_letter(store.client, name, b"v")
+    assert trimaran(store, "dead-letter", "discard", name, job_id) == (0, f"job {job_id} discarded\n", "")
+    assert trimaran(store, "dead-letter", "discard", name, job_id).code == 1
+    assert not store.client.get_prefix(name)
+
+
+def test_list_of_queues_skips_their_backlogs(store, monkeypatch):
+    async def counted(pages):
+        read.extend(page := await next_page(pages))
+        return page
+
+    for name in ("backlog/a", "backlog/b"):
+        queue = store.client.work_queue(name)
+        for delay_s in (0, 0, 0, 3600, 3600, 3600):
+            store.client.txn(success=[queue.enqueue_op(b"", delay_s=delay_s) for _ in range(100)])
+    read, next_page = [], Pages.next_page
+    monkeypatch.setattr(Pages, "next_page", counted)
+    rows = listed(store, "list", "queues", "backlog/")
+    assert ([(row["ready"], row["scheduled"]) for row in rows], len(read) < 1200) == ([(300, 300)] * 2, True)
 
 
 def test_wrong_arguments_are_refused(store):

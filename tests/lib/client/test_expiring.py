@@ -129,8 +129,8 @@ def test_invalid_ttls_are_refused():
             partial(node.put_if_missing, "k", b""),
             partial(node.increment, "k"),
         ):
-            for ttl_s in (0, -1, 1.5, "9", 2**64 + 1, timedelta(0), timedelta(milliseconds=1500)):
-                with pytest.raises(ValueError, match="whole number of seconds"):
+            for ttl_s in (0, -1, -0.5, "9", 2**64 + 1, timedelta(0), float("nan")):
+                with pytest.raises(ValueError, match="number of seconds"):
                     write(ttl_s=ttl_s)
             with pytest.raises(errors.LeaseTTLTooLarge):
                 write(ttl_s=2**62)
@@ -147,8 +147,7 @@ def test_durations_accept_a_timedelta(tmp_path):
     short = timedelta(milliseconds=1)
     with trimaran.open_store_blocking(tmp_path, timeout_s=HOUR, open_timeout_s=HOUR) as client:
         assert client.lease_grant(HOUR).ttl_s == 3600
-        with pytest.raises(ValueError, match="whole number of seconds"):
-            client.lease_grant(short)
+        assert client.lease_grant(HOUR + short).ttl_s == 3601
         for hold in (
             partial(client.lock, "l"),
             partial(client.semaphore, "s", 1),

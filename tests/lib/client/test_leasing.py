@@ -110,13 +110,13 @@ def test_lease_must_be_entered_before_use(tmp_path: Path) -> None:
     run(tmp_path, body)
 
 
-@pytest.mark.parametrize("ttl_s", [2.5, "60", float("inf"), None])
-def test_ttl_must_be_a_whole_number(tmp_path: Path, ttl_s) -> None:
+@pytest.mark.parametrize("ttl_s", ["60", None])
+def test_ttl_must_be_a_number(tmp_path: Path, ttl_s) -> None:
     async def body(node: EmbeddedNode) -> None:
-        with pytest.raises(TypeError, match="ttl_s must be a whole number"):
+        with pytest.raises(TypeError, match="ttl_s must be a number"):
             await node.lease_grant(ttl_s)
         for block in (node.lease(ttl_s), node.session(ttl_s=ttl_s), node.lock("lock", ttl_s=ttl_s)):
-            with pytest.raises(TypeError, match="ttl_s must be a whole number"):
+            with pytest.raises(TypeError, match="ttl_s must be a number"):
                 await block.__aenter__()
         assert await node.leases() == ()
         assert (await node.lease_grant(60.0)).ttl_s == 60

@@ -12,7 +12,8 @@ pytestmark = pytest.mark.long
 
 TABLES = """Object.fromEntries([...document.querySelectorAll('main table')].map((table) =>
   [table.caption.textContent, [...table.tBodies[0].rows].map((row) => [...row.cells].map((cell) => cell.textContent))]))"""
-LISTS = {"Locks and elections": "locks", "Periodic jobs": "periodic", "Queues": "queues"}
+LOCKS = "Locks, semaphores and elections"
+LISTS = {LOCKS: "locks", "Periodic jobs": "periodic"}
 
 
 @pytest.fixture(scope="module")
@@ -39,6 +40,12 @@ def assert_agree(shown, server, *words):
         assert shown.get(title, []) == [
             [{None: "", "": "empty"}.get(cell, str(cell)) for cell in row.values()] for row in rows
         ]
+    queues = listed(server, "list", "queues", *words)
+    fields = ("name", "kind", "ready", "scheduled", "taken", "failing", "dead")
+    assert [(*row[:-1], row[-1].isdigit()) for row in shown.get("Queues", [])] == [
+        (*(str(row[field]) for field in fields), row["age_s"] is not None) for row in queues
+    ]
+    assert [row[-1] for row in shown.get("Failing jobs", [])] == [row["error"] for row in queues if row["failing"]]
 
 
 def test_the_console_agrees_with_the_command_line(member, open_page):
@@ -61,7 +68,7 @@ def test_the_console_agrees_with_the_command_line_after_a_forced_recovery(tmp_pa
         client.lock("lock") as lock,
     ):
         shown = tables(open_page(server.url, "recipes"))
-        assert shown["Locks and elections"][0][-1] == str(lock.fencing_token)
+        assert shown[LOCKS][0][-1] == str(lock.fencing_token)
         assert lock.fencing_token > 1 << 50
 
 

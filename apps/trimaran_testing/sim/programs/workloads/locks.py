@@ -134,11 +134,11 @@ async def _use(program: Program, kind: str, recipes: Sequence[Recipe]) -> None:
                 waiting_s = program.recipe_limit_s(timeout_s)
                 limit_s = program.timeout_s if recipe is _tried_lock else waiting_s
                 if isinstance(block, Lock):
-                    await _use_briefly(program, block, name, limit_s)
+                    await _use_briefly(program, block, name, limit_s, share)
                 entered = await program.attempt(f"acquire {kind}", block.__aenter__, limit_s)
                 sessions.note(use, entered)
                 if entered and entered.value is not None:
-                    if isinstance(block, Lock):
+                    if isinstance(block, Lock) and share == ALL:
                         await _check_held(program, block, entered.value)
                     await _hold(program, name, entered.value, share, use)
                     if is_own and program.habits.revokes_leases and random.random() < 0.5:
@@ -147,12 +147,12 @@ async def _use(program: Program, kind: str, recipes: Sequence[Recipe]) -> None:
         await program.linger()
 
 
-async def _use_briefly(program: Program, lock: Lock, name: bytes, limit_s: float) -> None:
+async def _use_briefly(program: Program, lock: Lock, name: bytes, limit_s: float, share: int) -> None:
     """Take the lock in quick succession, so that it passes its lease on."""
     for _ in range(program.random.choice((0, 5))):
         if not (entered := await program.attempt("acquire lock", lock.__aenter__, limit_s)):
             return
-        with holding(Holder(program, name, partial(getattr, entered.value, "lost"), entered.value.held, ALL)):
+        with holding(Holder(program, name, partial(getattr, entered.value, "lost"), entered.value.held, share)):
             pass
         await leave(program, "release lock", lock, 2 * RELEASE_S)
 
