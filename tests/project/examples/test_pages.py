@@ -25,7 +25,7 @@ from trimaran_client import Auth, Cluster, Maintenance, RemoteClient
 pytestmark = pytest.mark.long
 
 ADDRESS = "127.0.0.1:2379"
-PAGES = ("client.md", "watches.md", "locks.md", "work-queues.md", "periodic-jobs.md", "recipes.md")
+PAGES = ("client.md", "watches.md", "locks.md", "work-queues.md", "job-patterns.md", "periodic-jobs.md", "recipes.md")
 PROGRAMS = re.findall(
     r"```python\n((?:(?!```).)*)```\n\n```text\n((?:(?!```).)*)```",
     (REPOSITORY / "docs" / "client.md").read_text(),
