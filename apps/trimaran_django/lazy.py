@@ -9,7 +9,7 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable
 from datetime import timedelta
-from functools import partial
+from functools import partial, wraps
 from types import EllipsisType
 from typing import TYPE_CHECKING, Any, Final, Self, Unpack, cast
 
@@ -206,7 +206,7 @@ class Store(_Lazy, BlockingClient):
     if not TYPE_CHECKING:  # they have the signatures of the base class
         typed = _deriving(BlockingClient.typed, _CodecView)
         lock = _deriving(BlockingClient.lock, BlockingLock)
-        semaphore = _deriving(BlockingClient.semaphore, BlockingLock)
+        semaphore = wraps(BlockingClient.semaphore)(_deriving(BlockingClient.semaphore, BlockingLock))
         election = _deriving(BlockingClient.election, BlockingElection)
         queue = _deriving(BlockingClient.queue, BlockingQueue)
         priority_queue = _deriving(BlockingClient.priority_queue, BlockingPriorityQueue)

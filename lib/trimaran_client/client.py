@@ -16,6 +16,7 @@ from trimaran_client.keys.namespace import NamespaceBackend
 from trimaran_client.locks.election import Election
 from trimaran_client.locks.lock import Lock
 from trimaran_client.locks.mutex import Mutex
+from trimaran_client.locks.permits import checked_limit
 from trimaran_client.locks.session import TTL_S, BaseSession, SessionClient
 from trimaran_client.periodic.job import PeriodicJob
 from trimaran_client.periodic.schedule import NextTime
@@ -165,7 +166,7 @@ class Client(SessionClient):
         All users of a name must pass the same limit. Its other options, its methods and its errors are
         those of `lock`.
         """
-        return Lock(self, name, ttl_s=ttl_s, timeout_s=timeout_s, label=label, limit=limit)
+        return Lock(self, name, ttl_s=ttl_s, timeout_s=timeout_s, label=label, limit=checked_limit(limit))
 
     def election(self, name: KeyLike) -> Election:
         """Return an election, which makes one of several processes the leader, and tells the others which one it is.
@@ -307,7 +308,7 @@ class Session(BaseSession):
         self, name: KeyLike, limit: int, *, timeout_s: float | timedelta | None = None, label: str | None = None
     ) -> Mutex:
         """Return one permit of `store.semaphore`, on this session's lease. A session may hold several."""
-        return Mutex(self, name, label=label, limit=limit, timeout_s=timeout_s)
+        return Mutex(self, name, label=label, limit=checked_limit(limit), timeout_s=timeout_s)
 
     def election(self, name: KeyLike) -> Election:
         """Like `store.election`, but its campaigns use this session's lease."""

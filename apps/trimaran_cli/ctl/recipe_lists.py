@@ -36,10 +36,11 @@ def queues(settings: Settings, words: tuple[str, ...], limit: int) -> None:
     """List the queues under PREFIX, with their jobs by state, and the last error of a failing job.
 
     The depth is the sum of the ready, the scheduled and the taken (running) jobs. AGE_S is how many seconds the oldest
-    ready job has waited. FAILING counts the jobs that have failed, and will be tried again.
+    ready job has waited. FAILING counts the jobs that have failed, and will be tried again. JOB and ERROR show the
+    latest failure.
     """
     prefix = _prefix(words)
-    fields = ("name", "kind", "depth", "taken", "dead", "ready", "scheduled", "age_s", "failing", "error")
+    fields = ("name", "kind", "depth", "taken", "dead", "ready", "scheduled", "age_s", "failing", "job", "error")
     list_rows(settings, "queues", fields, limit, lambda client, most: RecipeScan(client, prefix, most).queues())
 
 

@@ -94,13 +94,13 @@ def _ending_only_the_run(kind: type[BaseException]) -> Iterator[None]:
     except Exception:
         raise
     except kind as error:
-        if kind is SystemExit and _is_from_signal_handler(error):
+        if kind is SystemExit and is_from_signal_handler(error):
             raise
         if not isinstance(error, SystemExit) or error.code:
             raise RuntimeError(f"the function raised {error!r}") from error
 
 
-def _is_from_signal_handler(error: BaseException) -> bool:
+def is_from_signal_handler(error: BaseException) -> bool:
     """Whether a signal handler raised the error. Its `sys.exit` is meant for the program, not the interrupted run."""
     frames = [frame for frame, _ in walk_tb(error.__traceback__)]
     return any(_is_handler(frame, caller) for caller, frame in pairwise(frames))

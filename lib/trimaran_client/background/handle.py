@@ -47,7 +47,7 @@ class Handle:
 
         With an async store, `await` it. In the main thread, SIGTERM stops all of the store's consumers and
         periodic jobs, and lets their current jobs finish. Raises RuntimeError if it was not started in this
-        process.
+        process, and the error that has ended a consumer with `idle_timeout_s`, such as that of a long outage.
         """
         with catching_sigterm() as sigterm:
             await wait_until_stopped(self, sigterm)
@@ -68,3 +68,5 @@ async def wait_until_stopped(handle: Handle, sigterm: Sigterm) -> None:
             await worker.ended.wait()
     if sigterm.was_caught:
         await worker.life.stop_workers()
+    if worker.error is not None:
+        raise worker.error

@@ -28,14 +28,14 @@ def is_importing_in_child() -> bool:
         return False
     if getattr(process.current_process(), "_inheriting", False):
         return True
-    if process.parent_process() is None:
-        return False
+    is_importing = False
     for frame, _ in walk_stack(sys._getframe()):
         if frame.f_code is process.BaseProcess._bootstrap.__code__:  # the frames below are a forked parent's
-            return False
-        if frame.f_code.co_name == "<module>":
+            break
+        if frame.f_globals.get("__name__") == "multiprocessing.forkserver":  # it preloads a module
             return True
-    return False
+        is_importing |= frame.f_code.co_name == "<module>"
+    return is_importing and process.parent_process() is not None
 
 
 def is_pool_child() -> bool | None:

@@ -51,6 +51,8 @@ class BaseWorker(ABC):
         self._running: InnerClaim | None = None
         self.is_stopping = False
         self._logged = ""
+        #: What has ended it, for its handle's `wait`.
+        self.error: ApiError | None = None
         self.ended = anyio.Event()
         #: Set by its handle's `wait`.
         self.is_awaited = anyio.Event()

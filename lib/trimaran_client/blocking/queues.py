@@ -6,7 +6,10 @@ import threading
 from collections.abc import Callable
 from datetime import timedelta
 from functools import partial
+from math import inf
 
+from trimaran.api.errors import ApiError
+from trimaran.clock import monotonic
 from trimaran_client.background.calling import JobFunction
 from trimaran_client.blocking.acquisitions import acquiring, releasing
 from trimaran_client.blocking.adapters import (
@@ -14,7 +17,6 @@ from trimaran_client.blocking.adapters import (
     Forwarded,
     binding_of,
     blocking,
-    call_through,
     on_thread,
     run_on_thread,
     same_as,
@@ -22,8 +24,9 @@ from trimaran_client.blocking.adapters import (
 from trimaran_client.blocking.blocks import Entering
 from trimaran_client.blocking.direct_locks import EnteredClaim
 from trimaran_client.blocking.handles import BlockingConsumer, drain_before_closing
+from trimaran_client.blocking.routes import until
 from trimaran_client.blocking.sessions import ClaimAdapter
-from trimaran_client.blocking.waiting import call_in
+from trimaran_client.blocking.waiting import call_in, may_be_lost
 from trimaran_client.client import Client
 from trimaran_client.data.durations import seconds
 from trimaran_client.data.kinds import check_blocking
@@ -31,6 +34,7 @@ from trimaran_client.data.requests import KeyLike, Op
 from trimaran_client.life.closing import lives_of
 from trimaran_client.life.in_progress import POLL_S, Doer
 from trimaran_client.process.django_connections import check_no_django_transaction
+from trimaran_client.process.without_loop import complete_here
 from trimaran_client.queues.delivery import Delivery
 from trimaran_client.queues.enqueuing import Enqueuing
 from trimaran_client.queues.job import Job
@@ -127,19 +131,16 @@ class BlockingWorkQueue(Adapter[WorkQueue]):
 
     @same_as(WorkQueue.enqueue)
     def enqueue(self, value: bytes, *, delay_s: float | timedelta = 0) -> str:
-        return self._complete(start_enqueuing(self._inner, value, delay_s))
+        return complete_enqueuing(self._client, start_enqueuing(self._inner, value, delay_s))
 
     @same_as(WorkQueue.enqueue_once)
     def enqueue_once(
         self, key: KeyLike, value: bytes, *, within_s: float | timedelta, delay_s: float | timedelta = 0
     ) -> str:
         queue = self._inner
-        return self._complete(start_enqueuing(queue, value, delay_s, checked_once(queue, key, within_s)))
-
-    def _complete(self, enqueuing: Enqueuing) -> str:
-        if not call_through(self._client, enqueuing.try_once):
-            call_in(self._portal, enqueuing.finish)
-        return enqueuing.job_id.decode()
+        return complete_enqueuing(
+            self._client, start_enqueuing(queue, value, delay_s, checked_once(queue, key, within_s))
+        )
 
     @same_as(WorkQueue.take)
     def take(self, *, timeout_s: float | timedelta | None = None) -> Entering[BlockingJob]:
@@ -196,3 +197,17 @@ class BlockingWorkQueue(Adapter[WorkQueue]):
     dead_letters = blocking(WorkQueue.dead_letters)
     requeue = blocking(WorkQueue.requeue)
     discard = blocking(WorkQueue.discard)
+
+
+def complete_enqueuing(client: Adapter[Client], enqueuing: Enqueuing) -> str:
+    """Run the call, in the usual case without the client's thread. Returns the job's ID."""
+    bound = binding_of(client).current()
+    is_complete = False
+    if bound.here is not None and not may_be_lost():
+        failures: list[ApiError] = []
+        ends_at = monotonic() + (bound.inner.backend.call_timeout_s or inf)
+        backend = until(bound.here.backend, ends_at, failures)
+        is_complete = complete_here(enqueuing.try_here(backend, failures))
+    if not is_complete:
+        call_in(bound.portal, enqueuing.finish)
+    return enqueuing.job_id.decode()

@@ -15,7 +15,7 @@ from weakref import WeakKeyDictionary
 import trio
 
 from trimaran.clock import monotonic
-from trimaran_client.process.shared_loop import SHARED_RUN, SharedRun, blocking_s_max
+from trimaran_client.process.shared_loop import SharedRun, blocking_s_max
 from trimaran_client.threads.crossing import Outcome, PortalCall, wait_any
 from trimaran_client.threads.portal import Portal
 
@@ -42,7 +42,7 @@ _OF_RUNS: Final[WeakKeyDictionary[SharedRun, Losses]] = WeakKeyDictionary()
 
 def losses() -> Losses:
     """Those of this thread. The async jobs that share a thread each have their own."""
-    run = SHARED_RUN.get()
+    run = SharedRun.here()
     if run is None:
         return _THREAD.losses
     return _OF_RUNS.setdefault(run, Losses())
@@ -121,7 +121,7 @@ async def raise_if_any_lost(outcomes: Sequence[Outcome[Any]]) -> None:
 def wait_unless_lost(*outcomes: Outcome[Any], timeout_s: float | None = None) -> bool:
     """Whether one of them is done in time. Raises the error of a loss that comes first."""
     awaited = (*outcomes, *losses().outcomes)
-    run = SHARED_RUN.get()
+    run = SharedRun.here()
     if run is not None and timeout_s is None:
         _wait_beside_other_jobs(awaited, run)
     else:

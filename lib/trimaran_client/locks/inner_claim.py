@@ -16,6 +16,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import AbstractContextManager
 from functools import partial
 from math import inf
+from typing import Final
 
 import anyio
 
@@ -36,6 +37,8 @@ from trimaran_client.locks.states import LEAVING, State, moved
 from trimaran_client.locks.waiting import read_again, until_deleted, until_first
 from trimaran_client.process.log_relay import LOG
 from trimaran_client.process.system import SYSTEM
+
+KEY_DELETED: Final = "its key was deleted"
 
 
 class InnerClaim:
@@ -168,7 +171,7 @@ class InnerClaim:
             if self._is_of_this_store:
                 was_deleted = await until_deleted(self.session.client, kv, self.create_revision)
                 if was_deleted:
-                    return "its key was deleted"
+                    return KEY_DELETED
         except ApiError as error:
             return f"its key can no longer be watched ({error})"
         # A restore counts as a loss even if the key survives: it may bring back an earlier holder's key.

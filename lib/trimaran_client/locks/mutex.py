@@ -32,7 +32,7 @@ from trimaran_client.locks.claim_request import Attempt, ClaimRequest, create, e
 from trimaran_client.locks.deadline import waiting_for
 from trimaran_client.locks.inner_claim import InnerClaim
 from trimaran_client.locks.inner_session import InnerSession
-from trimaran_client.locks.permits import check_limit, described
+from trimaran_client.locks.permits import described
 from trimaran_client.locks.session import BaseSession, inner_session
 from trimaran_client.locks.states import State
 from trimaran_client.process.system import SYSTEM
@@ -118,7 +118,6 @@ class Mutex(Named, Holder):
     ) -> None:
         """With a `limit`, it is a semaphore's permit. `timeout_s` is for entering its block."""
         check_async(session)
-        check_limit(limit)
         self.session = session
         self._inner = InnerMutex(inner_session(session), encode_key(name), encode_label(label), limit)
         self._timeout_s = timeout_s

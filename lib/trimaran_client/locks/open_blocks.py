@@ -112,13 +112,15 @@ class OpenBlocks(Generic[B]):
 
         That is the block of the calling `with` statement. If there is none, as with an ExitStack, it is the one that this thread or
         task has entered. Failing that, it is the oldest: that one has lost the lock if there are several, so a wrong guess never
-        releases the lock early.
+        releases the lock early. A semaphore has several that are alive, so it spares those that a `with` statement will exit.
         """
         entered = [key for blocks, key in reversed(_ENTERED.get()) if blocks is self]
         found = {key: opened for key in list(self._open) if (opened := self._get(key))}
         own = [key for key in reversed(found) if found[key].frame is frame]
         own += [key for key in entered if key in found and found[key].holder == holder]
         oldest_first = sorted(found, key=lambda key: found[key].process.is_ancestor)
+        if self._limit > 1:  # an ExitStack enters and exits from the same module
+            oldest_first.sort(key=lambda key: found[key].frame.f_globals is not frame.f_globals)
         for key in own + oldest_first:
             opened = self._open.pop(key, None)
             if opened is not None:  # otherwise another thread has just taken it

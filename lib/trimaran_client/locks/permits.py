@@ -9,13 +9,12 @@ from __future__ import annotations
 from trimaran_client.process.system import SYSTEM
 
 
-def check_limit(limit: int | None) -> None:
-    if limit is None:  # a lock
-        return
+def checked_limit(limit: int) -> int:
     if not isinstance(limit, int):
         raise TypeError(f"limit must be an int, got {limit!r}")
     if limit <= 0:
         raise ValueError(f"limit must be positive, got {limit}")
+    return limit
 
 
 def permit_key(prefix: bytes, lease_id: int, limit: int) -> bytes:

@@ -63,6 +63,7 @@ class LogRelay:
                 if (dropped := self._dropped) > reported and self._records.empty():
                     NODE_LOG.warning("slow logging handlers: %d records dropped", dropped - reported)
                     reported = dropped
+            del record  # its traceback may have the locals of a failed job
             if self._records.empty():  # a handler may have stored the records in a database
                 with _printing_errors():
                     close_django_connections()

@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections.abc import Awaitable
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from contextvars import ContextVar
 from typing import Final
@@ -18,6 +19,8 @@ from trimaran_client.process.system import SYSTEM
 
 #: How long a call of a blocking store may hold up other jobs: at least this long, and a third more at most.
 BLOCKING_S = 15.0
+#: They start only when they are needed.
+_THREADS_MAX: Final = 4096
 
 
 class SharedRun:
@@ -26,17 +29,24 @@ class SharedRun:
     def __init__(self, owner: SharedLoop) -> None:
         self._owner = owner
 
+    @staticmethod
+    def here() -> SharedRun | None:
+        """The run that is calling in the loop's thread. A thread that it starts inherits its variables, but blocks no one."""
+        run = _CURRENT.get()
+        if run is None or threading.current_thread() is not run._owner.thread:
+            return None
+        return run
+
     def check_blocks_no_other(self) -> None:
         """End a long wait that stalls other runs. They may hold what it waits for, or what its holder waits for."""
-        owner = self._owner
-        if threading.current_thread() is owner.thread and owner.runs - {self}:
+        if self._owner.runs - {self}:
             raise RuntimeError(
                 f"a call of a blocking store has held up the other async jobs for {BLOCKING_S:g} s, because they share "
                 "one event loop: wait in `asyncio.to_thread`, or make the job's function an ordinary one"
             )
 
 
-SHARED_RUN: Final[ContextVar[SharedRun | None]] = ContextVar("SHARED_RUN", default=None)
+_CURRENT: Final[ContextVar[SharedRun | None]] = ContextVar("CURRENT_RUN", default=None)
 
 
 def blocking_s_max() -> float:
@@ -48,6 +58,8 @@ class SharedLoop:
     def __init__(self) -> None:
         self.runs: set[SharedRun] = set()
         self.loop = asyncio.new_event_loop()
+        # With asyncio's few threads, jobs that wait there for a lock would keep its holder from getting one.
+        self.loop.set_default_executor(ThreadPoolExecutor(_THREADS_MAX, "trimaran async job"))
         self.thread = threading.Thread(target=self._serve, name="trimaran async jobs", daemon=True)
 
     def _serve(self) -> None:
@@ -64,7 +76,7 @@ class SharedLoop:
 
     async def _as_run(self, call: Awaitable[None]) -> Caught:
         run = SharedRun(self)
-        SHARED_RUN.set(run)
+        _CURRENT.set(run)
         self.runs.add(run)
         with Caught() as caught:
             await call

@@ -17,6 +17,7 @@ from trimaran.api.errors import ApiError
 from trimaran_client.background.calling import JobFunction
 from trimaran_client.background.handle import Handle
 from trimaran_client.background.worker import BaseWorker
+from trimaran_client.calls.outage import RETRY_S, is_closed, is_outage
 from trimaran_client.data.named import Named
 from trimaran_client.life.detached import Missed
 from trimaran_client.life.tasks import Tasks
@@ -55,9 +56,8 @@ class ConsumingWorker(BaseWorker):
         self._source = source
         self._adapt = adapt
         self._idle_timeout_s = idle_timeout_s
-        prefix = source.keys.all
-        what = f"the consumer of {prefix[:-1].decode(errors='backslashreplace')!r}"
-        super().__init__(source.client.backend, function, what, prefix, source.stop_timeout_s)
+        what = f"the consumer of {source.keys.name!r}"
+        super().__init__(source.client.backend, function, what, source.keys.all, source.stop_timeout_s)
 
     def interrupt(self) -> None:
         super().interrupt()
@@ -68,8 +68,10 @@ class ConsumingWorker(BaseWorker):
         delivery = Delivery(self._source, self._idle_timeout_s, self._doer)
         try:
             job = await self._while_idle(delivery.__aenter__)
-        except QueueEmpty:
-            await self._while_idle(self._stop_if_empty)
+        except (QueueEmpty, ApiError) as error:
+            if self._idle_timeout_s is None:
+                raise
+            await self._while_idle(partial(self._stop_if_finished, error))
             return
         if job is None:  # it was stopped
             return
@@ -88,17 +90,33 @@ class ConsumingWorker(BaseWorker):
             try:
                 await delivery.__aexit__(None, failure, None)
             except ApiError as error:
-                LOG.warning("%s could not acknowledge a job, which may run again: %s", self._what, error)
+                LOG.warning(
+                    "%s could not acknowledge a job, which runs again unless it was cancelled: %s", self._what, error
+                )
                 if not isinstance(error, JobLost):
                     raise  # make the worker pause, because the job is available again immediately
             finally:
                 self._running = None
                 failure = None  # its traceback may have this frame, and must not wait for the garbage collector
 
-    async def _stop_if_empty(self) -> None:
-        """A take also ends without a job if other consumers were faster for the whole time."""
-        stats = await read_stats(self.backend, self._source.keys)
-        if not stats.ready:
+    async def _stop_if_finished(self, ending: QueueEmpty | ApiError) -> None:
+        """After a take without a job. Other consumers may have been faster for the whole time, or an outage may be brief.
+
+        An error that lasts ends the consumer, so that scripts under cron do not pile up.
+        """
+        try:
+            if isinstance(ending, ApiError) and not is_outage(self.backend, ending):
+                raise ending
+            stats = await read_stats(self.backend, self._source.keys)  # this retries within the client's timeout
+        except ApiError as error:
+            if not is_closed(self.backend, error):
+                LOG.warning("%s stops, because it cannot take jobs: %s", self._what, error)
+                self.error = error
+            self.request_stop()
+            return
+        if stats.ready:
+            await anyio.sleep(RETRY_S)
+        else:
             self.request_stop()
 
     async def _call(self, job: Job) -> BaseException | None:

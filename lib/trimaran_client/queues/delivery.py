@@ -3,8 +3,8 @@
 A new job wakes several idle consumers (idle_line.py), and each failed claim is a write. So a consumer that has lost a
 race pauses briefly whenever it wakes, until it gets a job.
 
-Invariants: a take reads the claims and a fixed number of other keys, however many jobs wait or have failed. New jobs
-and retries that are due take turns by revision, so no clock can make one kind starve the other.
+Invariants: a take reads the claims, any foreign keys before the jobs, and a fixed number of others, however many jobs wait
+or have failed. New jobs and retries that are due take turns by revision, so no clock can make one kind starve the other.
 """
 
 from __future__ import annotations
@@ -21,6 +21,7 @@ import anyio
 import anyio.lowlevel
 
 from trimaran.api.errors import ApiError, LeaseNotFound
+from trimaran_client.background.calling import is_from_signal_handler
 from trimaran_client.background.worker import BaseWorker
 from trimaran_client.calls.backend import Backend
 from trimaran_client.calls.outage import is_outage, retry_during_outage, until_known
@@ -91,7 +92,7 @@ class Delivery(ClaimBlock[Job]):
         super().__init__(source.client, source.ttl_s, timeout_s)
         self._source = source
         self._keys = source.keys
-        self._name = source.keys.all[:-1].decode(errors="backslashreplace")
+        self._name = source.keys.name
         self._doer = doer
         self._pause_s = 0.0
         with suppress(IndexError):  # checking for an empty list first would race with other threads
@@ -382,7 +383,11 @@ def _is_stopping(doer: Doer, life: Life, closes_before: int) -> bool:
 
 def _was_stopped(job: InnerJob, error: BaseException | None) -> bool:
     """Whether a stop has interrupted the job, which is no failure of its own."""
-    if job.is_settled or not job.is_stopping():
+    if job.is_settled:
+        return False
+    if isinstance(error, KeyboardInterrupt) or (isinstance(error, SystemExit) and is_from_signal_handler(error)):
+        return True
+    if not job.is_stopping():
         return False
     if error is None:  # it has returned early if it has seen that the stop took it away
         return job.is_loss_known

@@ -8,7 +8,7 @@ seen. After an error that leaves the outcome open, the producer
 2. looks for the job's key in the history between that revision and the fence,
 3. and repeats the write only if it is not there.
 
-In the usual case, that is one request, which needs no event loop (`try_once`).
+In the usual case, that is one request, which needs no event loop (`try_here`).
 """
 
 from __future__ import annotations
@@ -21,33 +21,19 @@ from weakref import WeakKeyDictionary
 
 from trimaran.api.errors import ApiError, LeaseNotFound, PermissionDenied
 from trimaran_client.base_client import BaseClient
-from trimaran_client.calls.backend import CALL_METADATA
+from trimaran_client.calls.backend import Backend
 from trimaran_client.calls.outage import is_inconclusive, retry_during_outage
 from trimaran_client.calls.watching import outlasting
 from trimaran_client.data.requests import Get, Key, Op, Put, Txn, fresh
 from trimaran_client.data.values import RangePage, StoreReplaced, TxnResult
 from trimaran_client.leases import lease_expiry
+from trimaran_client.leases.shared import SharedLeases
 from trimaran_client.life.timeouts import left_s, one_call, shared_deadline
 from trimaran_client.process.system import SYSTEM
 from trimaran_client.queues.job_keys import QueueKeys, new_job_id
 
 #: The history after an older revision may have been compacted, so the producer reads a new one.
 _REVISION_AGE_S_MAX: Final = 10.0
-#: etcd checks the permission for all keys of a lease whenever it gets another.
-_KEYS_PER_LEASE: Final = 256
-
-
-@dataclass(slots=True)
-class _SharedLease:
-    """A lease for the keys of `enqueue_once`. Until `usable_until`, it has at least their time left."""
-
-    id: int
-    usable_until: float
-    uses: int = 0
-
-    @property
-    def is_usable(self) -> bool:
-        return self.uses < _KEYS_PER_LEASE and lease_expiry.now() < self.usable_until
 
 
 @dataclass(slots=True)
@@ -58,8 +44,7 @@ class Producer:
     last_reading: tuple[int, int] = (0, 0)
     #: A revision of the store, and until when it counts as recent.
     seen: tuple[int, float] = (0, -inf)
-    #: By the time for which they keep a key.
-    leases: dict[int, _SharedLease] = field(default_factory=dict)
+    leases: SharedLeases = field(default_factory=SharedLeases)
 
     def new_id(self, delay_s: float) -> bytes:
         """Make an ID that sorts after the client's earlier ones, even if its clock is coarse or frozen."""
@@ -78,6 +63,11 @@ def producer_of(client: BaseClient) -> Producer:
     return _PRODUCERS.get(owner) or _PRODUCERS.setdefault(owner, Producer())
 
 
+def check_value(value: object) -> None:
+    if not isinstance(value, bytes):
+        raise TypeError(f"a job's value must be bytes, not {type(value).__name__}: encode it first")
+
+
 class Once(NamedTuple):
     """The arguments of `enqueue_once`. `key` is the store's key for the program's."""
 
@@ -86,9 +76,10 @@ class Once(NamedTuple):
 
 
 class Enqueuing:
-    """One call. If `try_once` returns False, `finish` must follow. Then `job_id` is the result."""
+    """One call. A thread may `try_here` first, and needs `finish` only if that returns False. Then `job_id` is the result."""
 
     def __init__(self, client: BaseClient, keys: QueueKeys, value: bytes, delay_s: float, once: Once | None) -> None:
+        check_value(value)
         self._client = client
         self._producer = producer_of(client)
         self.job_id = self._producer.new_id(delay_s)
@@ -97,22 +88,23 @@ class Enqueuing:
         self._fence = keys.fence(self.job_id)
         self._once = once
         self._began = SYSTEM.monotonic()
-        #: The next write requires that the fence is no newer than this.
-        self._revision = 0
+        revision, recent_until = self._producer.seen
+        #: The next write requires that the fence is no newer than this. 0 until one has been read.
+        self._revision = revision if lease_expiry.now() < recent_until else 0
         #: The error of a write that may have been applied.
         self._doubt: ApiError | None = None
         self._denial: PermissionDenied | None = None
 
-    async def try_once(self, client: BaseClient) -> bool:
-        """Send at most one request, through any view of the client. Returns whether the call is complete."""
-        revision, recent_until = self._producer.seen
-        if lease_expiry.now() >= recent_until:
-            return False
-        self._revision = revision
-        lease_id = self._shared_lease()
+    async def try_here(self, backend: Backend, failures: list[ApiError]) -> bool:
+        """Try once on the calling thread. An error that is not among the backend's `failures` is a signal handler's."""
+        lease_id = self._usable_lease()
         if self._once and not lease_id:
             return False
-        return await self._write(client, lease_id)
+        is_complete = await self._attempt(backend, lease_id)
+        error = self._doubt or self._denial
+        if error and error not in failures:
+            raise error
+        return is_complete
 
     async def finish(self) -> None:
         with shared_deadline(self._client.backend, self._spent_s):
@@ -123,44 +115,47 @@ class Enqueuing:
     def _spent_s(self) -> float:
         return SYSTEM.monotonic() - self._began
 
+    def _usable_lease(self) -> int:
+        return self._producer.leases.usable(self._once.within_s) if self._once else 0
+
     async def _next_step(self) -> bool:
         """Returns whether the call is complete."""
-        client = self._client
+        backend = self._client.backend
         if self._doubt:
             return await self._resolve(self._doubt)
         if self._denial:
             if self._once:
                 raise self._denial
-            await client.put(self._key, self._value)  # a producer that may only write gets no retry
+            await self._client.put(self._key, self._value)  # a producer that may only write gets no retry
             return True
-        if not self._revision:
-            try:
-                page = await client.request(fresh(Get(self._fence, count_only=True)))
-            except PermissionDenied as error:
-                self._denial = error
-                return False
-            self._revision = page.revision
-        lease_id = self._shared_lease()
+        lease_id = self._usable_lease()
         if self._once and not lease_id:
-            lease_id = await self._grant_lease(self._once.within_s)
-        return await self._write(client, lease_id)
+            lease_id = await self._producer.leases.grant(backend, self._once.within_s)
+        return await self._attempt(backend, lease_id)
 
-    async def _write(self, client: BaseClient, lease_id: int) -> bool:
+    async def _attempt(self, backend: Backend, lease_id: int) -> bool:
+        try:
+            if not self._revision:
+                page = await backend.range(fresh(Get(self._fence, count_only=True)))
+                self._revision = page.revision
+            return await self._write(backend, lease_id)
+        except PermissionDenied as error:
+            self._denial = error
+            return False
+
+    async def _write(self, backend: Backend, lease_id: int) -> bool:
         add: Op = Put(self._key, self._value)
         if self._once:
             key = self._once.key
             add = Txn((Key(key).missing,), (Put(key, self.job_id, lease_id), add), (Get(key),))
         is_not_fenced = Key(self._fence).mod_revision < self._revision + 1
         try:
-            result = await client.backend.txn(Txn((is_not_fenced,), (add,)))
-        except PermissionDenied as error:
-            self._denial = error
-            return False
+            result = await backend.txn(Txn((is_not_fenced,), (add,)))
         except LeaseNotFound:  # the shared lease was revoked, or has expired during an outage
-            self._producer.leases = {}
+            self._producer.leases.forget()
             return False
         except ApiError as error:
-            if error.retry_safe or not is_inconclusive(client.backend, error):
+            if error.retry_safe or not is_inconclusive(backend, error):
                 raise
             self._doubt = error
             return False
@@ -204,26 +199,3 @@ class Enqueuing:
                     break
         self._revision = fenced.revision
         return False
-
-    # -- the lease of `enqueue_once`
-
-    def _shared_lease(self) -> int:
-        """0 if there is none. Metadata may name another user, who could not add to the lease."""
-        if self._once is None or CALL_METADATA.get():
-            return 0
-        lease = self._producer.leases.get(self._once.within_s)
-        if lease is None or not lease.is_usable:
-            return 0
-        lease.uses += 1
-        return lease.id
-
-    async def _grant_lease(self, within_s: int) -> int:
-        backend = self._client.backend
-        shared_s = within_s // 10
-        asked_at = lease_expiry.now()
-        grant = partial(backend.lease_grant, within_s + shared_s, 0)
-        granted = await retry_during_outage(backend, grant, is_transient=is_inconclusive)
-        if not CALL_METADATA.get():
-            usable = {each: lease for each, lease in self._producer.leases.copy().items() if lease.is_usable}
-            self._producer.leases = usable | {within_s: _SharedLease(granted.id, asked_at + shared_s)}
-        return granted.id

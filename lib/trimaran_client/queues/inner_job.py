@@ -21,16 +21,16 @@ from trimaran_client.data.requests import Get, Key, Op, Put, Txn
 from trimaran_client.data.values import RangePage, TxnResult
 from trimaran_client.life.lifetime import NotOpen
 from trimaran_client.life.timeouts import CLEAN_UP_S, deadline, one_call
-from trimaran_client.locks.inner_claim import InnerClaim
+from trimaran_client.locks.inner_claim import KEY_DELETED, InnerClaim
 from trimaran_client.locks.inner_session import InnerSession
 from trimaran_client.locks.states import State
 from trimaran_client.process.log_relay import LOG
 from trimaran_client.process.system import SYSTEM
 from trimaran_client.queues.job_keys import DONE, Failure, QueueKeys, RetryPolicy, Waiting, check_delay
-from trimaran_client.queues.stored_job import Notes, StoredJob, touching, uncounting
+from trimaran_client.queues.stored_job import Notes, StoredJob, attempts_of, touching, uncounting
 
-_ABANDONED: Final = "its consumer stopped or lost its lease, or the error could not be stored"
 _WHY_LEASES_END: Final = "was paused, was cut off, or held the GIL for longer than ttl_s"
+_ABANDONED: Final = f"its process died, {_WHY_LEASES_END}; or its error could not be stored"
 
 
 class JobLost(ApiError):
@@ -80,12 +80,12 @@ class InnerJob(InnerClaim):
         if self._has_timed_out:
             self.check()
         if self.is_settled:
-            raise NotOpen(f"job {self.id} has already been acknowledged or released")
+            raise NotOpen(f"job {self.id} has already been acknowledged, released or deferred")
         if self.state is State.ACKNOWLEDGING:
             raise NotOpen(f"job {self.id} is already being acknowledged")
 
     def lose(self, text: str) -> None:
-        super().lose(text)
+        super().lose("it was cancelled, or its lease has ended" if text == KEY_DELETED else text)
         if self._loss.is_cancelling:  # the program may swallow that cancellation
             self.is_guarded = True
 
@@ -124,7 +124,8 @@ class InnerJob(InnerClaim):
             return
         for kv in cast(RangePage, result.results[0]).kvs:
             undo = [uncounting(kv)]
-            if isinstance(undo[0], Put) and self.state is not State.WAITING:  # in that state, it really was abandoned
+            was_abandoned = self.state is State.WAITING
+            if attempts_of(kv) > 1 and not was_abandoned:  # the counter stays, and must not look like an abandonment
                 undo.append(touching(self._place))
             # Only if the claim's own transaction has written the counter last.
             is_counted = Key(self.key).create_revision == kv.mod_revision, Key(counter).mod_revision == kv.mod_revision
@@ -155,10 +156,10 @@ class InnerJob(InnerClaim):
         if not (result.succeeded and result.results[0]):
             return False
         if is_dead:
-            self._log_death(self.attempt - 1)
+            self._log_death(failure)
             return False
-        text = "job %s under %r was abandoned in attempt %d, and is delivered again in %g s: its process died, %s"
-        LOG.warning(text, self.id, self._keys.all, self.attempt - 1, delay_s, _WHY_LEASES_END)
+        text = "job %s of %r was abandoned in attempt %d, and is delivered again in %g s: its process died, %s"
+        LOG.warning(text, self.id, self._keys.name, self.attempt - 1, delay_s, _WHY_LEASES_END)
         if not delay_s:
             self.moved_to = Waiting(result.revision, place, self._id)
         return False
@@ -225,7 +226,7 @@ class InnerJob(InnerClaim):
         with one_call(backend, f"acknowledging job {self.id}", spent_s), self.cancel_on_loss():
             is_done = await retry_during_outage(backend, partial(self._send_ack, backend, ops))
         if not is_done:
-            self.lose("its lease has ended")
+            self.lose(KEY_DELETED)
             self.check()
 
     async def _ack_late(self, ops: tuple[Op, ...], lost: JobLost) -> bool:
@@ -287,7 +288,7 @@ class InnerJob(InnerClaim):
             await self._keep_claim()
             raise
         if self.was_gone:
-            self.lose("its lease has ended")
+            self.lose(KEY_DELETED)
             self.check()
 
     async def end_block(self, error: BaseException | None) -> None:
@@ -314,7 +315,7 @@ class InnerJob(InnerClaim):
         if self.is_settled:
             return
         reason = f"it took longer than time_limit_s, {limit_s:g} s"
-        LOG.warning("job %s under %r has failed in attempt %d: %s", self.id, self._keys.all, self.attempt, reason)
+        LOG.warning("job %s of %r has failed in attempt %d: %s", self.id, self._keys.name, self.attempt, reason)
         self._has_timed_out = True
         self.lose(reason)
         await self._retry_later(reason)
@@ -338,13 +339,14 @@ class InnerJob(InnerClaim):
         else:
             was_moved = result and result.results[0]
             if is_dead and was_moved:
-                self._log_death(self.attempt)
+                self._log_death(failure)
 
     def _making_way(self) -> Sequence[Txn]:
         """For a job that is due again at once. It keeps its place only after its first attempt."""
+        on_full_store = Txn()  # the job then counts as abandoned
         if self.attempt == 1:
-            return [touching(self._place)]
-        return self._stored.moves(self._next_place(0, is_dead=False), None)
+            return touching(self._place), on_full_store
+        return *self._stored.moves(self._next_place(0, is_dead=False), None), on_full_store
 
     async def _leave_with(self, alternatives: Sequence[Txn]) -> TxnResult | None:
         """End the claim, with the first of these writes that the server does not refuse."""
@@ -366,5 +368,6 @@ class InnerJob(InnerClaim):
             return self._keys.dead + self._id
         return self._keys.retry(self._id, SYSTEM.unix_time(), delay_s)
 
-    def _log_death(self, attempts: int) -> None:
-        LOG.warning("job %s is a dead letter under %r after attempt %d", self.id, self._keys.dead, attempts)
+    def _log_death(self, failure: Failure) -> None:
+        text = "job %s of %r is a dead letter after attempt %d: %r"
+        LOG.warning(text, self.id, self._keys.name, failure.attempts, failure.error)

@@ -27,7 +27,7 @@ import json
 import math
 import re
 from dataclasses import dataclass
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, SupportsFloat
 
 from trimaran_client.data.key_forms import JOB_ID
 from trimaran_client.data.requests import Delete, Op, Put
@@ -46,6 +46,8 @@ _GROWTH_MAX: Final = 64
 
 
 def check_delay(delay_s: float) -> None:
+    if not isinstance(delay_s, SupportsFloat):
+        raise TypeError(f"delay_s must be seconds or a timedelta, got {delay_s!r}")
     if not -math.inf < delay_s <= DELAY_S_MAX:
         raise ValueError(f"delay_s must be a finite number of seconds, at most {DELAY_S_MAX}, got {delay_s}")
 
@@ -136,6 +138,8 @@ class QueueKeys:
     """The prefixes of one queue."""
 
     def __init__(self, name: bytes) -> None:
+        #: For messages.
+        self.name = name.decode(errors="backslashreplace")
         self.all = name + b"/"
         self.jobs = name + b"/jobs/"
         self.retries = name + b"/retries/"
@@ -172,7 +176,8 @@ class QueueKeys:
 
     def fence(self, job_id: bytes) -> bytes:
         """One of 256, so that a producer rarely makes another repeat its write."""
-        return self.all + b".fences/" + job_id[21:23]
+        random_digits = job_id.split(b"-")[1]
+        return self.all + b".fences/" + random_digits[:2]
 
     def once(self, key: bytes) -> bytes:
         """A hash, because the program's key may be long, or may look like that of a lock."""

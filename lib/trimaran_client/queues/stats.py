@@ -34,10 +34,12 @@ async def read_stats(backend: Backend, keys: QueueKeys) -> QueueStats:
     now = SYSTEM.unix_time()
     due_retries, later_retries = keys.split(keys.retries, now)
     due_delayed, later_delayed = keys.split(keys.delayed, now)
-    ranges = keys.new_range, due_retries, due_delayed, later_retries, later_delayed
-    others = Get(*keys.claim_range), Get(*prefix_bounds(keys.dead), count_only=True)
+    due_ranges = keys.new_range, due_retries, due_delayed
+    ranges = *due_ranges, later_retries, later_delayed
+    claims_with_values = Get(*keys.claim_range)
+    others = claims_with_values, Get(*prefix_bounds(keys.dead), count_only=True)
     front = await FrontReader(keys, 1).read(backend, ranges, *others)
-    due = front.parts[:3]
+    due = front.parts[: len(due_ranges)]
     all_claims, moved_letters = front.others
 
     # A claim's job is still in its place, unless it has been acknowledged.

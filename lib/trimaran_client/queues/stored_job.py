@@ -27,7 +27,7 @@ class StoredJob(NamedTuple):
 
     @property
     def attempt(self) -> int:
-        return _attempts_of(self.counter)
+        return attempts_of(self.counter)
 
     @property
     def is_in_place(self) -> Compare:
@@ -68,7 +68,7 @@ class StoredJob(NamedTuple):
 
 def uncounting(counter: KeyValue) -> Op:
     """Undoes the claim that has written the counter last."""
-    earlier = _attempts_of(counter) - 1
+    earlier = attempts_of(counter) - 1
     if not earlier:
         return Delete(counter.key)
     return Put(counter.key, b"%d" % (counter.version + 1 - earlier))  # this put raises the version too
@@ -79,7 +79,7 @@ def touching(place: bytes) -> Txn:
     return Txn((Key(place).exists,), (Put(place, keep_value=True, keep_lease=True),))
 
 
-def _attempts_of(counter: KeyValue) -> int:
+def attempts_of(counter: KeyValue) -> int:
     """A version cannot decrease, so the value says how many of the writes do not count."""
     uncounted = int(counter.value) if counter.value.isdigit() else 0
     return counter.version - uncounted

@@ -128,8 +128,7 @@ class WorkQueue(Named):
         return await self._complete(start_enqueuing(self, value, delay_s, checked_once(self, key, within_s)))
 
     async def _complete(self, enqueuing: Enqueuing) -> str:
-        if not await enqueuing.try_once(self._client):
-            await enqueuing.finish()
+        await enqueuing.finish()
         return enqueuing.job_id.decode()
 
     def enqueue_op(self, value: bytes, *, delay_s: float | timedelta = 0) -> Put:
@@ -171,7 +170,7 @@ class WorkQueue(Named):
         A running job becomes `lost`, and its `ack` raises JobLost. Raises the errors of `delete`.
         """
         with one_call(self._client.backend, "cancel"):
-            return await cancel_job(self._client, self._keys, job_id.encode())
+            return await cancel_job(self._client, self._keys, encode_key(job_id))
 
     def take(self, *, timeout_s: float | timedelta | None = None) -> Delivery:
         """Wait for a job, and hold it during a block. If the block ends normally, the job is finished, and is deleted.
@@ -281,16 +280,21 @@ class WorkQueue(Named):
         ...     _ = emails.requeue(letter.id)
         """
         keys = self._keys
-        name = job_id.encode()
+        name = encode_key(job_id)
         with one_call(self._client.backend, "requeue"):
             kv = await self._client.get(keys.dead + name)
             if kv is None:
                 return await self._unpark(name, discards=False)
+            new_id = name
             if not is_job_id(name):  # release 0.9 took any key for a job, but no consumer would take this one now
-                job_id = producer_of(self._client).new_id(0).decode()
-            place = keys.retry(job_id.encode(), SYSTEM.unix_time(), 0)
+                new_id = producer_of(self._client).new_id(0)
+            place = keys.retry(new_id, SYSTEM.unix_time(), 0)
             move: list[Op] = [Delete(kv.key), Put(place, kv.value, kv.lease)]
-            notes = [Delete(keys.errors + name), keys.noting_place(job_id.encode(), place, kv.lease)]
+            notes = [
+                Delete(keys.errors + name),
+                Delete(keys.failing + name),
+                keys.noting_place(new_id, place, kv.lease),
+            ]
             return await self._change_letter(Key(kv.key).mod_revision == kv.mod_revision, move, notes)
 
     async def discard(self, job_id: str) -> bool:
@@ -300,7 +304,7 @@ class WorkQueue(Named):
         False
         """
         keys = self._keys
-        name = job_id.encode()
+        name = encode_key(job_id)
         notes = [Delete(keys.errors + name), *keys.deleting_notes(name)]
         with one_call(self._client.backend, "discard"):
             if await self._change_letter(Key(keys.dead + name).exists, [Delete(keys.dead + name)], notes):

@@ -10,7 +10,7 @@ import trio
 from tests import servers
 from tests.apps.cli.busy_app import HOSTILE, REQUEST_BYTES_MAX, busy_app, dead_letter, listed, parked_letter
 from tests.apps.cli.ctl import trimaran
-from trimaran import connect_blocking, open_store_blocking
+from trimaran import Put, connect_blocking, open_store_blocking
 from trimaran_client.calls.scanning import Pages
 from trimaran_client.process.system import SYSTEM
 
@@ -57,11 +57,12 @@ def test_queues_show_their_depth_and_semaphores_are_not_queues(store):
     rows = [line.split() for line in trimaran(store, "list", "queues", "app/").out.splitlines()]
     age_s = rows[2][7]
     assert age_s.isdigit()
+    [failing] = [kv.name.rpartition("/")[2] for kv in store.client.get_prefix("app/mail/retries/")]
     assert rows == [
-        ["NAME", "KIND", "DEPTH", "TAKEN", "DEAD", "READY", "SCHEDULED", "AGE_S", "FAILING", "ERROR"],
-        ["app/events", "plain", "20", "0", "0", "20", "0", "-", "0", "-"],
-        ["app/mail", "work", "4", "1", "2", "1", "2", age_s, "1", "ZeroDivisionError"],
-        ["app/tickets", "priority", "20", "0", "0", "20", "0", "-", "0", "-"],
+        ["NAME", "KIND", "DEPTH", "TAKEN", "DEAD", "READY", "SCHEDULED", "AGE_S", "FAILING", "JOB", "ERROR"],
+        ["app/events", "plain", "20", "0", "0", "20", "0", "-", "0", "-", "-"],
+        ["app/mail", "work", "4", "1", "2", "1", "2", age_s, "1", failing, "ZeroDivisionError"],
+        ["app/tickets", "priority", "20", "0", "0", "20", "0", "-", "0", "-", "-"],
     ]
     assert store.client.work_queue("app/mail").count() == 4
 
@@ -138,14 +139,16 @@ def test_list_of_queues_skips_their_backlogs(store, monkeypatch):
         read.extend(page := await next_page(pages))
         return page
 
+    monkeypatch.setattr("trimaran_client.calls.scanning._PAGE_KEYS_MAX", 16)
     for name in ("backlog/a", "backlog/b"):
         queue = store.client.work_queue(name)
         for delay_s in (0, 0, 0, 3600, 3600, 3600):
             store.client.txn(success=[queue.enqueue_op(b"", delay_s=delay_s) for _ in range(100)])
+        store.client.txn(success=[Put(f"{name}/.once/{number:064x}") for number in range(100)])
     read, next_page = [], Pages.next_page
     monkeypatch.setattr(Pages, "next_page", counted)
     rows = listed(store, "list", "queues", "backlog/")
-    assert ([(row["ready"], row["scheduled"]) for row in rows], len(read) < 1200) == ([(300, 300)] * 2, True)
+    assert ([(row["ready"], row["scheduled"]) for row in rows], len(read) < 100) == ([(300, 300)] * 2, True)
 
 
 def test_wrong_arguments_are_refused(store):

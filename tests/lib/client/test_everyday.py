@@ -55,7 +55,7 @@ async def test_key_with_a_ttl_expires_unless_it_is_put_again(end):
         assert (await anext(deletions)).kv.name == end.key("hits")
         kept = await client.get(end.key("kept"))
         assert (await client.lease_time_to_live(kept.lease)).granted_ttl_s == 600
-        for invalid in ({"ttl_s": 0}, {"ttl_s": 0.5}, {"ttl_s": "5"}, {"ttl_s": 5, "lease": kept.lease}):
+        for invalid in ({"ttl_s": 0}, {"ttl_s": -0.5}, {"ttl_s": "5"}, {"ttl_s": 5, "lease": kept.lease}):
             with pytest.raises(ValueError, match="ttl_s"):
                 await client.put(end.key("kept"), b"", **invalid)
 

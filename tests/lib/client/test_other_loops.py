@@ -25,7 +25,8 @@ from trimaran_client import EventKind, Key, Put, WatchCompacted
 
 def node_threads() -> list[str]:
     """Threads that do not exit. A thread publishes its result just before it exits."""
-    ours = [thread for thread in threading.enumerate() if thread.name.startswith("trimaran")]
+    of_process = "trimaran async job"  # the shared loop of earlier tests
+    ours = [each for each in threading.enumerate() if each.name.startswith("trimaran") and of_process not in each.name]
     for thread in ours:
         thread.join(30)
     return [thread.name for thread in ours if thread.is_alive()]

@@ -38,7 +38,7 @@ def test_values_of_blocks_show_their_names_also_afterwards(node):
     consumer = orders.consume(print)
     node.close()
     names = [repr(each).split("'")[1] for each in (*held, consumer)]
-    assert names == ["a", "b", "c", "semaphore d", f"{lease_id:x}", job_id, "orders"]
+    assert names == ["a", "b", "c", "d", f"{lease_id:x}", job_id, "orders"]
 
 
 def test_client_shows_its_endpoints_without_credentials(tmp_path):

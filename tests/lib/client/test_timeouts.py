@@ -71,6 +71,7 @@ UNLIMITED = {"wait_lost", "wait_revision", "wait_change", "defragment", "aclose"
 ARGUMENTS = {
     **dict.fromkeys(("revision", "ttl_s", "lease_id", "member_id", "priority"), 1),
     "value": b"v",
+    "job_id": f"{1:020}-00000000",
     "request": Get("k"),
     "op": Get("k"),
     "time": "1m",
@@ -122,6 +123,7 @@ CALLS = {
         for name, method in vars(cls).items()
         if inspect.iscoroutinefunction(method) and name[0] != "_" and not {name, f"{cls.__name__}.{name}"} & UNLIMITED
     },
+    "WorkQueue.enqueue_once": of_client(lambda client: client.work_queue("q").enqueue_once("k", b"", within_s=60)),
     "Client.call": of_client(lambda client: client.call(*STATUS)),
     "Auth.user_add": of_client(lambda client: client.auth.user_add("u", "p")),
     "CodecView.put": of_client(lambda client: client.typed(JSON).put("k", 1)),

@@ -11,6 +11,8 @@ const PERIODIC = ".periodic";
 const JOB = /^(.*)\/(jobs|claims|attempts|\.dead|\.failing|(?:retries|delayed)\/(\d{16})\/\d+)\/(0\d{19}-[0-9a-f]{8}(?:-\d{1,13})?)$/s;
 const PERMIT = /^(.*)\/\d+--?[0-9a-f]+-of-([1-9]\d{0,18})$/s;
 const VALUE = /^(.*)\/(?:(\d{5}\/(?:\+0*)?\d{16})|\d{19})$/s;
+/** Folders of a queue that may be large, and that show nothing. */
+const SKIPPED = /^(.*\/\.(?:once|moved))\/[0-9a-f-]+$/s;
 const PARKED = /^(jobs|retries|delayed)\//;
 
 const compare = (one, other) => (one > other) - (one < other);
@@ -36,13 +38,15 @@ export class RecipeScan {
     this.signal = signal;
   }
 
-  async read(prefix) {
-    for await (const { kvs, more, revision } of scan(prefix, null, "0", false, this.signal)) {
+  async read(prefix, start = null) {
+    for await (const { kvs, more, revision } of scan(prefix, start, this.revision, false, this.signal)) {
       this.revision = revision;
       for (const kv of kvs) await this.#add(atob(kv.key), kv);
       this.scanned += kvs.length;
       this.stoppedAt = more ? atob(kvs.at(-1).key) : null;
       if (this.scanned >= SCANNED_MAX) return;
+      const skipped = SKIPPED.exec(this.stoppedAt ?? "");
+      if (skipped) return this.read(prefix, fromBase64(btoa(`${skipped[1]}0`))); // "0" follows "/"
     }
   }
 
@@ -136,7 +140,8 @@ export class RecipeScan {
       const value = kv.version === "1" ? "" : atob((await this.#first(key)).value ?? "");
       this.#claimed.set(job, value);
     } else {
-      this.#count({ name, id, key }, place === ".dead", Number(due_ms ?? id.slice(0, 14)), place !== "jobs");
+      const added_ms = id.slice(0, 14); // of 20 digits of nanoseconds
+      this.#count({ name, id, key }, place === ".dead", Number(due_ms ?? added_ms), place !== "jobs");
     }
   }
 
@@ -152,13 +157,13 @@ export class RecipeScan {
       queue.scheduled++;
     } else {
       queue.ready++;
-      queue.age_s = Math.max(queue.age_s ?? 0, Math.floor((this.#now_ms - due_ms) / 1000));
+      queue.age_s = Math.max(queue.age_s, Math.floor((this.#now_ms - due_ms) / 1000));
     }
   }
 
   #queue(name, kind) {
     const id = `${kind} ${name}`;
-    if (!this.#queues.has(id)) this.#queues.set(id, { name, kind, ready: 0, scheduled: 0, running: 0, failing: 0, dead: 0, age_s: null });
+    if (!this.#queues.has(id)) this.#queues.set(id, { name, kind, ready: 0, scheduled: 0, running: 0, failing: 0, dead: 0, age_s: kind === "work" ? 0 : null });
     return this.#queues.get(id);
   }
 }

@@ -76,7 +76,7 @@ def test_claim_that_lasts_notices_its_loss(client, monkeypatch, use):
 
 def test_job_that_is_lost_before_it_is_watched_is_not_acknowledged(client):
     with pytest.raises(recipes.JobLost), job(client) as held:
-        client.delete(held.key)
+        client.txn(compare=[held.held], success=[trimaran.Delete(held.key)])
     assert client.work_queue("name").count() == 1
 
 
@@ -88,7 +88,7 @@ def test_spare_lease_that_was_revoked_is_replaced(client, use):
 
 
 @pytest.mark.parametrize("is_applied", [False, True])
-@pytest.mark.parametrize(("use", "number"), [(lock, 0), (lock, 1), (job, 0), (job, 1), (job, 2), (job, 3)])
+@pytest.mark.parametrize(("use", "number"), [(lock, 0), (lock, 1), *((job, number) for number in range(5))])
 def test_request_without_a_response_is_completed_and_has_no_late_effect(client, monkeypatch, use, number, is_applied):
     async def txn(backend, request):
         if next(numbers) != number:
@@ -104,10 +104,10 @@ def test_request_without_a_response_is_completed_and_has_no_late_effect(client, 
         held.check()
     with suppress(errors.LeaseNotFound):
         client.do(*late)
-    assert not client.get_prefix("")
+    assert [kv for kv in client.get_prefix("") if b"/.fences/" not in kv.key] == []
 
 
-@pytest.mark.parametrize(("use", "number"), [(lock, 0), (lock, 1), (job, 1), (job, 2), (job, 3)])
+@pytest.mark.parametrize(("use", "number"), [(lock, 0), (lock, 1), (job, 0), (job, 2), (job, 3), (job, 4)])
 def test_error_from_a_signal_handler_is_not_taken_for_that_of_the_request(client, monkeypatch, use, number):
     async def txn(backend, request):
         if next(numbers) == number:

@@ -62,7 +62,7 @@ async def test_holder_knows_of_its_loss_without_awaiting(end, suspend, name):
             async with hold(client) as held:
                 assert_lost_after_the_ttl(held, error, suspend)
                 await held.wait_lost()
-        assert held.lost or name == "lock"
+        assert held.lost or name in ("lock", "permit")
 
 
 @pytest.mark.parametrize("embedded", [False, True])

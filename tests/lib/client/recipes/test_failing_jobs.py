@@ -1,17 +1,16 @@
 """Jobs that always fail: they wait, starve no others, cost a take nothing, and end as dead letters."""
 
-from contextlib import suppress
 from datetime import timedelta
-from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
 import anyio
 import pytest
 
 import trimaran
+from tests.lib.client.recipes.failing import assert_empty, consume
 from tests.lib.client.recipes.several import clients, keys
 from trimaran import Put, errors
-from trimaran.recipes import DeadLetter, JobLost, QueueEmpty, WorkQueue
+from trimaran.recipes import DeadLetter, WorkQueue
 from trimaran_client import Client, RangePage
 from trimaran_client.calls.backend import View
 from trimaran_client.queues import front
@@ -20,40 +19,6 @@ from trimaran_client.queues.job_keys import RetryPolicy
 pytestmark = pytest.mark.anyio
 
 WAYS = ("raises", "releases", "is cancelled", "dies")
-
-
-async def consume(queue, way="raises"):
-    """Take a job, and fail in this way unless it is good."""
-    with suppress(ZeroDivisionError, JobLost), anyio.CancelScope() as scope:
-        async with queue.take() as job:
-            if job.value == b"good":
-                pass
-            elif way == "raises":
-                raise ZeroDivisionError
-            elif way == "releases":
-                await job.release()
-            elif way == "dies":
-                await job.session.client.lease_revoke(job.session.lease_id)
-                await job.wait_lost()
-            else:
-                scope.cancel()
-                await anyio.sleep_forever()
-    with suppress(errors.LeaseNotFound):  # a cancelled consumer does not wait for this
-        await job.session.client.lease_revoke(job.session.lease_id)
-    return job
-
-
-async def assert_empty(queue):
-    with pytest.raises(QueueEmpty):
-        await queue.take(timeout_s=0).__aenter__()
-
-
-@pytest.fixture
-def clock(monkeypatch):
-    """The consumers' time of day."""
-    clock = SimpleNamespace(now=1e9)
-    monkeypatch.setattr("trimaran_client.process.system.SYSTEM.unix_time_ns", lambda: int(clock.now * 1000) * 10**6)
-    return clock
 
 
 async def test_dead_letter_keeps_its_last_error_and_its_number_of_attempts(end):

@@ -1,5 +1,7 @@
 """How a delivery ends other than by success or failure: deferred, stopped, timed out, abandoned, or finished late."""
 
+import signal
+import sys
 import threading
 from contextlib import suppress
 
@@ -9,9 +11,9 @@ import pytest
 import trimaran
 from tests.lib.client.blocking.ends import until
 from tests.lib.client.ends import SOON_S
+from tests.lib.client.recipes.failing import assert_empty, consume
 from tests.lib.client.recipes.several import client_of, keys, until_keys
-from tests.lib.client.recipes.test_failing_jobs import assert_empty, clock, consume  # noqa: F401
-from trimaran import Put
+from trimaran import Put, errors
 from trimaran.recipes import JobLost, QueueStats
 from trimaran_client.queues.job_keys import lengthened_ttl_s
 
@@ -30,7 +32,7 @@ async def expire(job):
 
 
 @pytest.mark.parametrize("failures", [0, 1])
-async def test_deferred_job_keeps_its_id_and_its_attempts(end, clock, caplog, failures):  # noqa: F811
+async def test_deferred_job_keeps_its_id_and_its_attempts(end, clock, caplog, failures):
     async with client_of(end) as client:
         queue = client.work_queue("q", retry_delay_s=0, attempts_max=failures + 1)
         job_id = await queue.enqueue(b"bad")
@@ -146,7 +148,47 @@ async def test_consumer_ends_when_no_job_is_ready(end):
         assert (done, await queue.count()) == (ids, 1)
 
 
-async def test_abandoned_job_is_named_and_then_waits_for_the_retry_delay(end, clock, caplog):  # noqa: F811
+def test_consumer_that_should_end_does_so_with_the_error_of_a_long_outage(tmp_path):
+    with trimaran.open_node_blocking(storage="memory", listen_client_urls=f"unix://{tmp_path}/s") as server:
+        client = trimaran.connect_blocking(server.client_urls, timeout_s=1)
+    with client, pytest.raises(errors.ApiError):
+        client.work_queue("q").consume(print, idle_timeout_s=0).wait()
+
+
+@pytest.mark.posix
+@pytest.mark.parametrize("stop", ["Ctrl-C", "SIGTERM", "its own exit"])
+def test_signal_that_ends_a_block_costs_no_attempt(node, stop):
+    def work():
+        with queue.take():
+            if stop == "SIGTERM":
+                signal.raise_signal(signal.SIGTERM)
+            raise KeyboardInterrupt if stop == "Ctrl-C" else SystemExit
+
+    queue = node.work_queue("q")
+    queue.enqueue(b"")
+    previous = signal.signal(signal.SIGTERM, lambda *_: sys.exit())
+    try:
+        with pytest.raises((KeyboardInterrupt, SystemExit)):
+            work()
+    finally:
+        signal.signal(signal.SIGTERM, previous)
+    with queue.take() as job:
+        assert job.attempt == 1 + (stop == "its own exit")
+
+
+def test_job_can_be_released_on_a_full_store():
+    with trimaran.open_node_blocking(storage="memory", quota_backend_bytes=2**20) as full:
+        queue = full.work_queue("q")
+        queue.enqueue(bytes(200_000))
+        with queue.take() as job:
+            with suppress(errors.NoSpace):
+                for number in range(1000):
+                    full.put(str(number), bytes(10_000))
+            job.release()
+        assert queue.stats().ready == 1
+
+
+async def test_abandoned_job_is_named_and_then_waits_for_the_retry_delay(end, clock, caplog):
     async with client_of(end) as client:
         queue = client.work_queue("q", ttl_s=600, retry_delay_s=1000)
         job_id = await queue.enqueue(b"bad")
@@ -158,7 +200,7 @@ async def test_abandoned_job_is_named_and_then_waits_for_the_retry_delay(end, cl
         deliveries = [(job.attempt, job.session.ttl_s) for job in jobs if job.id == job_id]
         assert (jobs[1].id, deliveries) == (job_id, [(1, 600), (2, 1200), (3, 2400)])
         assert [job.session.ttl_s for job in jobs if job.id != job_id] == [600]
-        assert caplog.text.count(f"job {job_id} under b'q/' was abandoned") == 2
+        assert caplog.text.count(f"job {job_id} of 'q' was abandoned") == 2
         assert "GIL" in caplog.text
 
 
@@ -211,7 +253,7 @@ async def test_job_is_not_finished_late_if_its_work_may_be_incomplete(end, why):
         assert await queue.count() == 1
 
 
-async def test_stats_has_each_job_in_one_state(end, clock):  # noqa: F811
+async def test_stats_has_each_job_in_one_state(end, clock):
     async with client_of(end) as client:
         queue = client.work_queue("q", retry_delay_s=100, attempts_max=2)
         assert await queue.stats() == QueueStats(0, 0, 0, 0, 0)

@@ -7,6 +7,7 @@ import subprocess
 import sys
 import threading
 import weakref
+from contextlib import suppress
 from datetime import timedelta
 
 import anyio
@@ -17,6 +18,7 @@ from tests.lib.client.blocking.ends import until
 from tests.lib.client.ends import SOON_S
 from tests.lib.client.recipes.several import client_of, until_keys
 from tests.servers import child_environment
+from trimaran.recipes import LockLost
 
 pytestmark = pytest.mark.anyio
 
@@ -48,7 +50,7 @@ def test_async_jobs_and_periodic_runs_share_a_loop_that_outlasts_exits(node):
 
 def test_loss_in_one_async_job_does_not_fail_the_calls_of_another(node):
     async def loses(_job):
-        with pytest.raises(trimaran.recipes.LockLost), node.lock("lock") as lock, lock.cancel_on_loss():  # noqa: PT012
+        with pytest.raises(LockLost), node.lock("lock") as lock, lock.cancel_on_loss():  # noqa: PT012
             await asyncio.to_thread(node.delete, lock.key)
             await asyncio.to_thread(until, lambda: lock.lost)
             is_lost.set()
@@ -66,6 +68,30 @@ def test_loss_in_one_async_job_does_not_fail_the_calls_of_another(node):
         queue.consume(function)
     until(lambda: not any(queue.count() for queue in queues))
     assert (queues[1].dead_letters(), bool(node.get("written"))) == ([], True)
+
+
+def test_async_jobs_do_not_run_out_of_threads_and_a_loss_stays_in_its_thread(node):
+    def lose():
+        with suppress(LockLost), node.lock("lock") as lock, lock.cancel_on_loss():
+            try:
+                node.delete(lock.key)
+                lock.wait_lost()
+            finally:
+                barrier.wait()
+                barrier.wait()
+
+    def write():
+        barrier.wait()
+        node.put("key", b"")
+        barrier.wait()
+
+    async def work(_job):
+        await asyncio.gather(*map(asyncio.to_thread, [lose, *[write] * 49]))
+
+    barrier, queue = threading.Barrier(50, timeout=SOON_S), node.work_queue("q", attempts_max=1)
+    queue.enqueue(b"")
+    queue.consume(work, idle_timeout_s=0).wait()
+    assert queue.dead_letters() == []
 
 
 def test_blocking_wait_that_holds_up_other_async_jobs_ends(node, monkeypatch):
@@ -94,7 +120,7 @@ class Upload:
 
 
 @pytest.fixture
-def failing():
+def failing(monkeypatch):
     """Two functions that fail, and their locals that are still alive. Nothing collects cycles, or keeps log records."""
 
     def ordinary(_job):
@@ -108,9 +134,8 @@ def failing():
 
     alive, calls = weakref.WeakSet(), []
     gc.disable()
-    logging.disable()
+    monkeypatch.setattr(logging.getLogger("trimaran.client"), "callHandlers", lambda _record: None)
     yield {"ordinary": ordinary, "async": in_loop}, lambda count: len(calls) == count and not alive
-    logging.disable(logging.NOTSET)
     gc.enable()
 
 
@@ -179,6 +204,11 @@ store = trimaran.connect_blocking(os.environ["URL"])
 if not os.environ.get("IN_TASK"):
     declare()
 """
+#: A fork server is never told that it is no pool's child, so this asks whether a job would wait for that.
+ASKING = """
+from trimaran_client.background.pools import is_importing_in_child, is_pool_child
+print(not is_importing_in_child() or is_pool_child() is False, flush=True)
+"""
 MAIN = """
 import multiprocessing, os, sys
 from concurrent.futures import ProcessPoolExecutor
@@ -190,7 +220,11 @@ def task():
 
 if __name__ == "__main__":
     context = multiprocessing.get_context(sys.argv[1])
-    if sys.argv[2] == "Pool":
+    if sys.argv[2] == "preloading":
+        context.set_forkserver_preload(["asking"])
+        (child := context.Process()).start()
+        child.join()
+    elif sys.argv[2] == "Pool":
         with context.Pool(1) as pool:
             pool.apply(task)
     elif sys.argv[2] == "executor":
@@ -210,12 +244,14 @@ if __name__ == "__main__":
         ("forkserver", "executor", "with the main module", False),
         ("spawn", "executor", "with the task's module", False),
         ("spawn", "executor", "by the task", True),
+        ("forkserver", "preloading", "with the task's module", False),
         ("spawn", "Process", "with the main module", True),
         ("spawn", "Process", "with the task's module", True),
     ],
 )
 def test_child_of_a_pool_runs_only_the_consumers_that_it_asks_for(tmp_path, method, child, declared, runs):
     (tmp_path / "jobs.py").write_text(JOBS)
+    (tmp_path / "asking.py").write_text(ASKING)
     (tmp_path / "main.py").write_text(MAIN.format(imports="import jobs" * (declared == "with the main module")))
     with trimaran.open_node_blocking(storage="memory", listen_client_urls="http://127.0.0.1:0") as server:
         variables = {"URL": server.client_urls[0]} | ({"IN_TASK": "1"} if declared == "by the task" else {})

@@ -1,5 +1,8 @@
 """A semaphore admits at most its limit, in order of arrival, and a permit ends with its holder."""
 
+from contextlib import AsyncExitStack
+from functools import partial
+
 import anyio
 import pytest
 
@@ -131,3 +134,15 @@ async def test_nested_permits_beyond_the_limit_raise_instead_of_hanging(end):
             assert not await session.semaphore(end.key("s"), 2).try_acquire()
         async with semaphore:
             assert await session.semaphore(end.key("s"), 2).try_acquire()
+
+
+async def test_stack_that_another_task_closes_releases_its_own_permit(end):
+    async with clients(end, 1) as [client]:
+        semaphore, stack = client.semaphore(end.key("s"), 2), AsyncExitStack()
+        async with semaphore as permit:
+            for step in (partial(stack.enter_async_context, semaphore), stack.aclose):
+                async with anyio.create_task_group() as tasks:
+                    tasks.start_soon(step)
+            assert await keys(client, end.key("s")) == [permit.key]
+        with pytest.raises(TypeError, match="limit"):
+            client.semaphore(end.key("s"), None)

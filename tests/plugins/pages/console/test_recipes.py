@@ -100,6 +100,13 @@ def test_a_user_who_may_read_only_a_prefix_can_list_it(tmp_path, open_page):
         assert_agree(shown, server, "/config/", "--user", f"carol:{READER_PASSWORD}")
 
 
+def test_keys_of_webhooks_do_not_hide_their_queue(tmp_path, open_page):
+    with running(trimaran(tmp_path, "--storage", "memory")) as server:
+        keys = [b"hooks/.once/%064x" % n for n in range(50_001)] + [b"hooks/jobs/%020d-00000000" % 1]
+        Gateway(server.url).put_many(dict.fromkeys(keys, b""))
+        assert [row[:3] for row in tables(open_page(server.url, "recipes"))["Queues"]] == [["hooks", "work", "1"]]
+
+
 def test_a_large_store_is_scanned_up_to_a_stated_limit(tmp_path, open_page):
     with running(trimaran(tmp_path, "--storage", "memory")) as server:
         keys = [b"big/%019d" % n for n in range(50_001)] + [b"small/%d/%019d" % (n, n) for n in range(101)]
