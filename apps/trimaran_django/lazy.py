@@ -9,25 +9,38 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable
 from datetime import timedelta
-from functools import partial, wraps
+from functools import cache, partial, wraps
 from types import EllipsisType
-from typing import TYPE_CHECKING, Any, Final, Self, Unpack, cast
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Self, Unpack, cast
 
+from django.conf import settings
 from django.db import transaction
+from django.utils.module_loading import import_string
 
 from trimaran_client.background.calling import JobFunction, check_consumer
 from trimaran_client.blocking.client import BlockingClient
 from trimaran_client.blocking.handles import BlockingConsumer, BlockingHandle, BlockingPeriodicJob
 from trimaran_client.blocking.lock import BlockingLock
-from trimaran_client.blocking.queues import BlockingJob, BlockingPriorityQueue, BlockingQueue, BlockingWorkQueue
+from trimaran_client.blocking.queues import (
+    BlockingJob,
+    BlockingPriorityQueue,
+    BlockingQueue,
+    BlockingWorkQueue,
+    complete_enqueuing,
+)
 from trimaran_client.blocking.sessions import BlockingElection
 from trimaran_client.blocking.typed import BlockingCodecView, BlockingLive
 from trimaran_client.client import Client
-from trimaran_client.data.requests import KeyLike
+from trimaran_client.data.durations import seconds
+from trimaran_client.data.requests import KeyLike, encode_key
 from trimaran_client.keys.namespace import unwrapped
 from trimaran_client.periodic.job import F, settings_of
+from trimaran_client.process.django_transactions import is_in_transaction
 from trimaran_client.process.forking import Process
-from trimaran_client.queues.work_queue import WorkQueueOptions
+from trimaran_client.process.log_relay import LOG
+from trimaran_client.queues.enqueuing import Enqueuing, check_value, producer_of
+from trimaran_client.queues.work_queue import WorkQueueOptions, source_of
+from trimaran_django import outbox
 from trimaran_django.project import PROJECT
 
 #: Checks the arguments of a declaration, so that tests find a mistake although they start no job. It sends nothing.
@@ -91,13 +104,19 @@ def _deriving(method: Callable[..., object], real: type) -> Callable[..., _Lazy]
 class _Declared(_Lazy, BlockingHandle[Any]):
     """A handle whose job runs once the project has started."""
 
+    @property
+    def _is_started(self) -> bool:
+        declared = PROJECT.jobs.get(self)
+        return PROJECT.started_in is Process.current and (declared is None or PROJECT.runs(declared.queue))
+
     def stop(self) -> None:
-        if PROJECT.jobs.pop(self, None) and PROJECT.started_in is Process.current:
+        is_started = self._is_started
+        if PROJECT.jobs.pop(self, None) and is_started:
             super().stop()
 
     def wait(self) -> None:
-        if PROJECT.started_in is not Process.current:
-            raise RuntimeError("no job is running in this process: call trimaran_django.start() first")
+        if not self._is_started:
+            raise RuntimeError("this job is not running in this process: call trimaran_django.start() first")
         super().wait()
 
 
@@ -122,7 +141,7 @@ class DeclaredConsumer(_Declared, BlockingConsumer):
         self.queue, self.function, self._name = queue, function, queue._name
         self._idle_timeout_s = idle_timeout_s
         self._running: BlockingConsumer | None = None
-        PROJECT.declare(self, self._start)
+        PROJECT.declare(self, self._start, queue=encode_key(self._name or "").decode(errors="backslashreplace"))
 
     def _start(self) -> None:
         self._running = self.queue._real().consume(self.function, idle_timeout_s=self._idle_timeout_s)
@@ -148,14 +167,14 @@ class WorkQueue(_Lazy, BlockingWorkQueue):
         """
         return DeclaredConsumer(self, function, idle_timeout_s)
 
-    def enqueue_on_commit(self, value: bytes, *, delay_s: float | timedelta = 0, using: str | None = None) -> None:
-        """Add a job when the database's transaction commits; outside a transaction, immediately. A rollback adds none.
+    def enqueue_on_commit(self, value: bytes, *, delay_s: float | timedelta = 0, using: str | None = None) -> str:
+        """Add a job if and only if the database's transaction commits, and return its ID.
 
         >>> from django.db import transaction
         >>> from trimaran_django import store
         >>> orders = store.work_queue("orders")
         >>> with transaction.atomic():
-        ...     orders.enqueue_on_commit(b"7")
+        ...     job_id = orders.enqueue_on_commit(b"7")
         ...     orders.count()
         0
         >>> orders.count()
@@ -163,20 +182,88 @@ class WorkQueue(_Lazy, BlockingWorkQueue):
 
         Args:
             value: what the consumer gets as `job.value`, such as a row's primary key.
-            delay_s: how long the job waits after the commit. By default, it is available immediately.
+            delay_s: how long the job waits, counted from this call. By default, it is available at the commit.
             using: the alias of the database. By default, Django's default one.
 
-        Raises TypeError if `value` is not bytes. If the process dies after the commit, or the store is
-        unreachable, the rows are committed without their job.
+        The job is a row of that database until it is in the store. So it survives a crash or an outage
+        after the commit, and a process that has called `start` adds it then. Outside a transaction, this is
+        `enqueue`. Raises TypeError if `value` is not bytes.
         """
-        if not isinstance(value, bytes):  # now, while the transaction can still roll back
-            raise TypeError(f"a job's value must be bytes, not {type(value).__name__}")
-        transaction.on_commit(partial(self.enqueue, value, delay_s=delay_s), using=using)
+        check_value(value)  # now, while the transaction can still roll back
+        connection = transaction.get_connection(using)
+        if not (connection.in_atomic_block or is_in_transaction(connection)):
+            return self.enqueue(value, delay_s=delay_s)
+        source = source_of(self._inner)
+        job_id = producer_of(source.client).new_id(seconds(delay_s))
+        if outbox.is_installed():
+            _, name = unwrapped(source.client.backend, source.keys.all[:-1])
+            project_outbox().add(connection.alias, outbox.Row(job_id.decode(), name, value))
+        else:
+            _warn_of_missing_app()
+            enqueuing = partial(Enqueuing, source.client, source.keys, job_id, value, None)
+            transaction.on_commit(lambda: complete_enqueuing(self._client, enqueuing()), using=using)
+        return job_id.decode()
+
+    def cancel(self, job_id: str, *, using: str | None = None) -> bool:
+        """Like a work queue's `cancel`, also for a job that is still a row of the database `using`."""
+        if outbox.is_installed():
+            row = outbox.find(transaction.get_connection(using).alias, encode_key(job_id).decode())
+            source = source_of(self._inner)
+            _, name = unwrapped(source.client.backend, source.keys.all[:-1])
+            if row is not None and row.queue == name and project_outbox().withdraw(row):
+                return True
+        return super().cancel(job_id)
+
+
+def project_outbox() -> outbox.Outbox:
+    return outbox.outbox_of(PROJECT.client(), is_strict=PROJECT.is_isolated)
+
+
+@cache
+def _warn_of_missing_app() -> None:
+    LOG.warning("a job is lost if its process dies just after the commit: %s", outbox.INSTALL_STEP)
+
+
+class TaskConsumer(NamedTuple):
+    """The consumers of one queue of a task backend. `name` is the queue's name in Django."""
+
+    name: str
+    queue: WorkQueue
+    function: Callable[[BlockingJob], object]
+    number: int
+
+    def start(self) -> None:
+        self.queue._real().consume(self.function)
+
+
+class HasConsumers:
+    """Marks the task backend, whose module can be imported only where `django.tasks` or its backport exists."""
+
+    def consumers(self) -> list[TaskConsumer]:
+        raise NotImplementedError
+
+
+def task_consumers() -> list[TaskConsumer]:
+    """Those of the backends in `settings.TASKS`. Before Django 6, a project may use that name for something else."""
+    given = getattr(settings, "TASKS", None)
+    found = []
+    for alias, params in given.items() if isinstance(given, dict) else ():
+        if isinstance(params, dict) and "BACKEND" in params:
+            kind = import_string(params["BACKEND"])
+            if issubclass(kind, HasConsumers):
+                found += kind(alias, params).consumers()
+    return found
 
 
 class _CodecView(_Lazy, BlockingCodecView[Any]):
     if not TYPE_CHECKING:
-        live = _deriving(BlockingCodecView.live, BlockingLive)
+        _live = _deriving(BlockingCodecView.live, BlockingLive)
+
+        @wraps(BlockingCodecView.live)
+        def live(self, /, *args: object, **kwargs: object) -> BlockingLive[Any]:
+            value = self._live(*args, **kwargs)
+            PROJECT.live_values.add(value)  # for `start`
+            return value
 
 
 class Store(_Lazy, BlockingClient):

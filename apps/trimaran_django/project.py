@@ -15,19 +15,18 @@ from functools import wraps
 from pathlib import Path
 from traceback import walk_stack
 from typing import Any, Final, NamedTuple
+from weakref import WeakSet
 
 from django.apps import apps
 from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
-from django.core.signals import request_started
 
 import trimaran
 from trimaran.file_status import is_file, seems
 from trimaran.platforms import register_at_fork
-from trimaran_client.blocking.adapters import inner_of, portal_of
+from trimaran_client.blocking.adapters import inner_of
 from trimaran_client.blocking.client import OpenClient
 from trimaran_client.process.forking import Process
-from trimaran_client.process.log_relay import LOG
 from trimaran_django.spare import SpareStore, open_test_store
 
 #: The settings that a test's store inherits. They decide which requests succeed, and write nothing.
@@ -43,6 +42,8 @@ class Declaration(NamedTuple):
 
     start: Callable[[], object]
     identify: Callable[[], Hashable]
+    #: None for a periodic job.
+    queue: str | None
     is_from_import: bool
 
 
@@ -52,7 +53,10 @@ class Project:
         self.is_isolated = False
         #: By their handles.
         self.jobs: dict[object, Declaration] = {}
+        self.live_values: WeakSet[object] = WeakSet()
         self.started_in: Process | None = None
+        #: The argument of `start`.
+        self.queues: frozenset[str] | None = None
         #: Has one client at most. A lock would be unsafe in a fork, so threads may open several, and `setdefault` chooses.
         self.opened: dict[None, OpenClient] = {}
         self._spare = SpareStore()
@@ -116,7 +120,7 @@ class Project:
         if settings.configured:
             # The first call reports invalid settings.
             with suppress(ImproperlyConfigured, trimaran.ConfigError, AttributeError, TypeError, ValueError):
-                self._spare.prepare(_for_tests(_given()))
+                self._spare.prepare(_for_tests(given_settings()))
         self._is_in_test = True
         try:
             yield
@@ -126,48 +130,37 @@ class Project:
             self.close()
 
     def declare(
-        self, handle: object, start_job: Callable[[], object], identify: Callable[[], Hashable] = object
+        self,
+        handle: object,
+        start_job: Callable[[], object],
+        identify: Callable[[], Hashable] = object,
+        queue: str | None = None,
     ) -> None:
         is_from_import = any(
             "importlib._bootstrap" in frame.f_code.co_filename for frame, _ in walk_stack(sys._getframe())
         )
-        self.jobs[handle] = Declaration(start_job, identify, is_from_import)
-        if self.started_in is Process.current:
+        self.jobs[handle] = Declaration(start_job, identify, queue, is_from_import)
+        if self.started_in is Process.current and self.runs(queue):
             start_job()
 
+    def runs(self, queue: str | None) -> bool:
+        """Whether `start` has chosen the consumers of that queue, or for None the periodic jobs."""
+        return self.queues is None or queue in self.queues
+
     def _open(self) -> OpenClient:
-        given = _given()
+        given = given_settings()
         # pytest-django loads the apps before any plugin can isolate the store.
         if self.is_isolated or (not apps.ready and _is_called_by("_pytest.main", "_pytest.config")):
             return self._spare.take(for_tests := _for_tests(given)) or open_test_store(for_tests)
-        if _is_pytest() or _is_called_by("unittest.case", "unittest.loader"):
+        if is_pytest() or _is_called_by("unittest.case", "unittest.loader"):
             raise ImproperlyConfigured(_NOT_ISOLATED)
-        if not any(map(given.get, ("location", "data_dir", "config_file"))):
+        if not names_a_store(given):
             raise ImproperlyConfigured('settings.TRIMARAN names no store: it needs the key "location", in lower case')
         return trimaran.open_store_blocking(**given)
 
 
 PROJECT: Final = Project()
 register_at_fork(after_in_child=PROJECT.forget_parents_store)
-
-
-def start() -> None:
-    """Open the store, and start its consumers and periodic jobs, including those that are declared later.
-
-    >>> import trimaran_django
-    >>> trimaran_django.start()  # at the end of wsgi.py or asgi.py
-
-    It does nothing in tests, or if this process has started them already. Raises the errors of
-    `trimaran.open_store_blocking`.
-    """
-    if not (PROJECT.is_isolated or _is_pytest() or PROJECT.started_in is Process.current):
-        if portal_of(PROJECT.client()).is_closing:
-            PROJECT.close()
-            PROJECT.client()
-        PROJECT.started_in = Process.current
-        request_started.connect(_warn_if_forked)
-        for job in {each.identify(): each for each in list(PROJECT.jobs.values())}.values():
-            job.start()
 
 
 def stop() -> None:
@@ -181,16 +174,7 @@ def stop() -> None:
         client.close()
 
 
-def _warn_if_forked(**_: object) -> None:
-    request_started.disconnect(_warn_if_forked)
-    if PROJECT.jobs and PROJECT.started_in and PROJECT.started_in.is_ancestor:
-        LOG.warning(
-            "jobs run only in the server's master, where a reload keeps their old code: "
-            "call start() in gunicorn's post_worker_init, or give uWSGI --lazy-apps"
-        )
-
-
-def _is_pytest() -> bool:
+def is_pytest() -> bool:
     """A guess, since a test's subprocess inherits the variables. So it must never choose a store."""
     return "pytest" in sys.modules and bool({"PYTEST_VERSION", "PYTEST_CURRENT_TEST"} & os.environ.keys())
 
@@ -213,10 +197,14 @@ def _is_test_command() -> bool:
     return script.stem in ("manage", "django-admin") or script.parts[-2:] == ("django", "__main__.py")
 
 
-def _given() -> dict[str, Any]:
+def given_settings() -> dict[str, Any]:
     if not isinstance(given := getattr(settings, "TRIMARAN", {}), dict):
         raise ImproperlyConfigured('settings.TRIMARAN must be a dict, such as {"location": BASE_DIR / "data"}')
     return given
+
+
+def names_a_store(given: dict[str, Any]) -> bool:
+    return any(map(given.get, ("location", "data_dir", "config_file")))
 
 
 def _for_tests(given: dict[str, Any]) -> dict[str, Any]:

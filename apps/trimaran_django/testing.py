@@ -17,14 +17,14 @@ from django.test import runner
 
 from trimaran_client.life.detached import Missed
 from trimaran_client.queues.queued_values import QueueEmpty
-from trimaran_django.lazy import DeclaredConsumer
+from trimaran_django.lazy import DeclaredConsumer, TaskConsumer, task_consumers
 from trimaran_django.project import PROJECT
 
 __all__ = ["Runner", "run_jobs"]
 
 
 def run_jobs() -> int:
-    """In a test, run the waiting jobs of all declared consumers, and those that they add. Returns their number.
+    """In a test, run the waiting tasks, the jobs of all declared consumers, and those that they add. Returns their number.
 
     >>> from trimaran_django import store
     >>> from trimaran_django.testing import run_jobs
@@ -43,12 +43,17 @@ def run_jobs() -> int:
         )
     done: set[str] = set()
     with ExitStack() as released:
-        while any(_run_next(each, done, released) for each in list(PROJECT.jobs) if isinstance(each, DeclaredConsumer)):
+        while any(_run_next(each, done, released) for each in _consumers()):
             pass
     return len(done)
 
 
-def _run_next(consumer: DeclaredConsumer, done: set[str], released: ExitStack) -> bool:
+def _consumers() -> list[DeclaredConsumer | TaskConsumer]:
+    declared = [each for each in list(PROJECT.jobs) if isinstance(each, DeclaredConsumer)]
+    return [*declared, *task_consumers()]
+
+
+def _run_next(consumer: DeclaredConsumer | TaskConsumer, done: set[str], released: ExitStack) -> bool:
     with ExitStack() as stack:
         try:
             job = stack.enter_context(consumer.queue.take(timeout_s=0))

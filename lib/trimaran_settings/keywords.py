@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Container, Mapping
+from collections.abc import Container, Iterable, Mapping
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -31,9 +31,10 @@ class Resolved(NamedTuple):
     given: frozenset[str]
 
 
-def check_names(keywords: Mapping[str, Any]) -> None:
+def check_names(keywords: Mapping[str, Any], also: Iterable[str] = ()) -> None:
+    """Raises TypeError. `also` has further names that it may suggest."""
     for name in keywords.keys() - SETTINGS.keys() - PYTHON_ONLY:
-        raise TypeError(f"unknown setting {name!r}.{suggestion(name, [*SETTINGS, *PYTHON_ONLY])}")
+        raise TypeError(f"unknown setting {name!r}.{suggestion(name, [*SETTINGS, *PYTHON_ONLY, *also])}")
 
 
 def without_file(keywords: Mapping[str, Any]) -> dict[str, Any]:

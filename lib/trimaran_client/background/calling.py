@@ -75,7 +75,7 @@ class JobFunction:
             with clean_connections(), _ending_only_the_run(BaseException):
                 result = self._function(*arguments)
                 if self.has_own_loop and inspect.isawaitable(result):
-                    shared_loop().run(_until_lost(claim, result))
+                    run_in_shared_loop(claim, result)
                 else:
                     caught.result = result
         return caught
@@ -116,11 +116,16 @@ def _is_handler(frame: FrameType, caller: FrameType) -> bool:
     return frame.f_code in installed or any(each is caller for each in values)
 
 
-async def _until_lost(claim: InnerClaim, call: Awaitable[object]) -> None:
+def run_in_shared_loop(claim: InnerClaim, call: Awaitable[object]) -> object:
+    """Block until the call has ended, and return its result. It is cancelled if the claim is lost."""
+    return shared_loop().run(_until_lost(claim, call))
+
+
+async def _until_lost(claim: InnerClaim, call: Awaitable[object]) -> object:
     """Run the call until the claim is lost."""
     cancelling = asyncio.create_task(_cancel_when_lost(claim, asyncio.current_task()))
     try:
-        await with_clean_connections(call)
+        return await with_clean_connections(call)
     finally:
         cancelling.cancel()
         if cancelling.done():

@@ -23,20 +23,19 @@ def clean_connections() -> Iterator[None]:
         _clean()
 
 
-async def with_clean_connections(call: Awaitable[object]) -> None:
+async def with_clean_connections(call: Awaitable[object]) -> object:
     """Await a run, whose queries get a thread of their own. In the default one, cleaning would close other tasks' cursors.
 
     This is not a context manager, because a loop that ends closes async generators before the run is interrupted.
     """
     if not (uses_django() and in_asyncio_task()):  # `sync_to_async` needs asyncio
-        await call
-        return
+        return await call
     from asgiref.sync import ThreadSensitiveContext, sync_to_async
 
     await (stack := AsyncExitStack()).enter_async_context(ThreadSensitiveContext())
     stack.push_async_callback(sync_to_async(_clean))
     try:
-        await call
+        return await call
     finally:
         with suppress(RuntimeError):  # thread pools refuse work once the main thread has ended
             await stack.aclose()

@@ -3,6 +3,7 @@
 waiting.py         how a thread waits, and what ends its wait
 pulling.py         async iterators, used from threads
 blocks.py          async context managers, used from threads
+kept.py            locks that last until a Django transaction ends
 callbacks.py       the caller's functions, called from async code
 binding.py         which async object an adapter calls in this process
 adapters.py        what all classes here are built from

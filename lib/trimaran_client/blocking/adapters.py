@@ -21,7 +21,7 @@ from functools import partial, wraps
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Protocol, Self, TypeVar
 
 from trimaran_client.blocking.binding import Binding
-from trimaran_client.blocking.blocks import BlockManager, EnteredBlock, Entering
+from trimaran_client.blocking.blocks import Block, BlockManager, EnteredBlock, Entering
 from trimaran_client.blocking.pulling import Pull
 from trimaran_client.blocking.waiting import call_in
 from trimaran_client.data.durations import seconds
@@ -132,11 +132,13 @@ def deriving(
 
 
 def entering(
-    method: Callable[Concatenate[C, P], AbstractAsyncContextManager[D]], adapter: Callable[[Portal[Any], D], B]
+    method: Callable[Concatenate[C, P], AbstractAsyncContextManager[D]],
+    adapter: Callable[[Portal[Any], D], B],
+    block_type: Callable[[Portal[Any], Any], Block] = EnteredBlock,
 ) -> Callable[Concatenate[Adapter[C], P], Entering[B]]:
     @wraps(method)
     def call(self: Adapter[C], /, *args: P.args, **kwargs: P.kwargs) -> Entering[B]:
-        return Entering(self._portal, partial(method, self._inner, *args, **kwargs), adapter)
+        return Entering(self._portal, partial(method, self._inner, *args, **kwargs), adapter, block_type)
 
     return call
 
@@ -244,7 +246,7 @@ class ContextAdapter(BlockManager[Any], Generic[C]):
 
         def __enter__(self) -> Self: ...
 
-    def _new_block(self) -> EnteredBlock[Any]:
+    def _new_block(self) -> Block:
         inner: Any = self._binding.inner
         return EnteredBlock(self._binding.portal, lambda: inner)
 

@@ -14,6 +14,7 @@ from __future__ import annotations
 import sys
 import threading
 import weakref
+from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, asynccontextmanager
 from dis import opmap
@@ -40,26 +41,24 @@ C = TypeVar("C")
 Body = tuple[type[BaseException] | None, BaseException | None, TracebackType | None]
 
 
-class EnteredBlock(Generic[C]):
-    """Enters and exits one context manager. `make` is called in the client's thread.
+class Block(ABC):
+    """One `with` block. Call `abandon` if the thread is interrupted in `enter` or `leave`, or cannot call `leave`."""
 
-    Call `abandon` if the thread is interrupted in `enter` or `leave`, or cannot call `leave`.
-    """
+    _bound_exit: weakref.ref[Any] | None = None
+    #: The program has not seen that it was entered.
+    was_missed = False
+    is_abandoned = False
 
-    def __init__(self, portal: Portal[Any], make: Callable[[], AbstractAsyncContextManager[C]]) -> None:
-        self._portal = portal
-        self._make = make
-        self._entered: Outcome[C] = Outcome()
-        self._leaving = trio.Event()
-        self._body: Body = (None, None, None)
-        self._call = PortalCall(self._run, is_ordered=True)
-        self._call.context.run(CALLING_THREAD.set, threading.current_thread())
-        #: The lock, permit or leadership that the thread was still using when the client closed.
-        self._outlasting: InnerClaim | None = None
-        self._bound_exit: weakref.ref[Any] | None = None
-        #: The program has not seen that it was entered.
-        self.was_missed = False
-        self.is_abandoned = False
+    @abstractmethod
+    def enter(self) -> Any: ...
+
+    @abstractmethod
+    def leave(self, body: Body) -> bool:
+        """Exit the block. Returns whether the body's exception is suppressed."""
+
+    @abstractmethod
+    def abandon(self, _guard: object = None) -> None:
+        """Exit the block as cancelled, unless it has ended. Does not wait."""
 
     def guard(self, bound_exit: weakref.ref[Any]) -> None:
         """Abandon the block when that object is released, unless `unguard` was called.
@@ -79,6 +78,21 @@ class EnteredBlock(Generic[C]):
         if bound_exit is not None:
             bound_exit.guard = None
 
+
+class EnteredBlock(Block, Generic[C]):
+    """Enters and exits one context manager. `make` is called in the client's thread."""
+
+    def __init__(self, portal: Portal[Any], make: Callable[[], AbstractAsyncContextManager[C]]) -> None:
+        self._portal = portal
+        self._make = make
+        self._entered: Outcome[C] = Outcome()
+        self._leaving = trio.Event()
+        self._body: Body = (None, None, None)
+        self._call = PortalCall(self._run, is_ordered=True)
+        self._call.context.run(CALLING_THREAD.set, threading.current_thread())
+        #: The lock, permit or leadership that the thread was still using when the client closed.
+        self._outlasting: InnerClaim | None = None
+
     def enter(self) -> C:
         self._portal.check_may_wait()
         begin(self._portal, held_back_after_loss(self._call))
@@ -88,7 +102,6 @@ class EnteredBlock(Generic[C]):
         return self._entered.result()
 
     def leave(self, body: Body) -> bool:
-        """Exit the block. Returns whether the body's exception is suppressed."""
         if self._portal.is_forked or self._portal.is_own_thread:  # the collector may close a generator in that thread
             self.abandon()
             return False
@@ -105,7 +118,6 @@ class EnteredBlock(Generic[C]):
         return self._call.result()
 
     def abandon(self, _guard: object = None) -> None:
-        """Exit the block as cancelled, unless it has ended. Does not wait."""
         self.is_abandoned = True
         self._portal.abandon(self._call)
 
@@ -182,18 +194,18 @@ class _GuardedExit:
 class BlockManager(Generic[B]):
     """A context manager for threads. Subclasses say which block it enters, and what `__enter__` returns."""
 
-    _block: EnteredBlock[Any] | None = None
+    _block: Block | None = None
 
-    def _new_block(self) -> EnteredBlock[Any]:
+    def _new_block(self) -> Block:
         raise NotImplementedError
 
     def _adapt(self, value: Any) -> B:
         raise NotImplementedError
 
-    def _keep(self, block: EnteredBlock[Any]) -> None:
+    def _keep(self, block: Block) -> None:
         self._block = block
 
-    def _take_kept(self) -> EnteredBlock[Any]:
+    def _take_kept(self) -> Block:
         block = self._block
         self._block = None
         assert block is not None, "exited without being entered"
@@ -250,7 +262,7 @@ class Entering(GivingManager[B]):
         portal: Portal[Any],
         make: Callable[[], AbstractAsyncContextManager[C]],
         adapter: Callable[[Portal[Any], C], B],
-        block_type: Callable[[Portal[Any], Any], EnteredBlock[Any]] = EnteredBlock,
+        block_type: Callable[[Portal[Any], Any], Block] = EnteredBlock,
     ) -> None:
         self._block_type = block_type
         self._portal = portal
@@ -258,7 +270,7 @@ class Entering(GivingManager[B]):
         self._adapter: Callable[[Portal[Any], Any], B] = adapter
         self._entered = False
 
-    def _new_block(self) -> EnteredBlock[Any]:
+    def _new_block(self) -> Block:
         if self._entered:
             raise RuntimeError("this block was already entered: create a new one, as in `with queue.take()`")
         self._entered = True

@@ -30,7 +30,7 @@ from trimaran_client.blocking.lock import BlockingLock
 from trimaran_client.blocking.operating import BlockingAuth, BlockingCluster, BlockingMaintenance
 from trimaran_client.blocking.queues import BlockingPriorityQueue, BlockingQueue, BlockingWorkQueue
 from trimaran_client.blocking.routes import RunsOn, thread_for, until
-from trimaran_client.blocking.sessions import BlockingElection, BlockingSession
+from trimaran_client.blocking.sessions import BlockingElection, BlockingSession, block_of_session
 from trimaran_client.blocking.typed import BlockingCodecView
 from trimaran_client.blocking.undoing import BlockingHistory, BlockingRevert
 from trimaran_client.blocking.waiting import call_in, may_be_lost
@@ -281,7 +281,7 @@ class BlockingClient(Adapter[Client]):
 
     # -- recipes; the others are in recipes.py
 
-    session = entering(Client.session, BlockingSession)
+    session = entering(Client.session, BlockingSession, block_of_session)
 
     @same_as(Client.election)
     def election(self, name: KeyLike) -> BlockingElection:

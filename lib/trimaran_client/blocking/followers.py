@@ -13,7 +13,7 @@ from typing import Any, TypeVar
 
 from trimaran_client.blocking.adapters import Adapter, ContextAdapter, IteratorAdapter, PullingAdapter, run_on_thread
 from trimaran_client.blocking.binding import Binding
-from trimaran_client.blocking.blocks import EnteredBlock
+from trimaran_client.blocking.blocks import Block, EnteredBlock
 from trimaran_client.blocking.pulling import Pull
 from trimaran_client.following.follower import ValueFollower, Values
 from trimaran_client.threads.portal import Portal
@@ -89,7 +89,7 @@ class _Copy(Binding[Any]):
 
 
 class FollowerAdapter(ContextAdapter[F], Adapter[F]):
-    def _new_block(self) -> EnteredBlock[Any]:
+    def _new_block(self) -> Block:
         if isinstance(self._binding, FollowerBinding):
             return self._binding.new_block()
         return super()._new_block()

@@ -9,14 +9,15 @@ import inspect
 import sys
 import threading
 from collections.abc import Callable
-from functools import wraps
+from functools import partial, wraps
 from typing import Any, ParamSpec, TypeVar
 
 import trio
 
 from trimaran_client.blocking.adapters import Adapter, blocking
-from trimaran_client.blocking.blocks import EnteredBlock, GivingManager
+from trimaran_client.blocking.blocks import Block, GivingManager
 from trimaran_client.blocking.direct_locks import EnteredClaim
+from trimaran_client.blocking.kept import Holding, following_transactions
 from trimaran_client.blocking.sessions import BlockingMutex
 from trimaran_client.data.kinds import is_generator_function
 from trimaran_client.life.tasks import in_asyncio_task
@@ -58,25 +59,27 @@ class BlockingLock(GivingManager[BlockingMutex], Adapter[Lock]):
         return call
 
     @property
-    def _open_blocks(self) -> OpenBlocks[EnteredBlock[Any]]:
+    def _open_blocks(self) -> OpenBlocks[Block]:
         """Those of the first Lock, which stays the same in a forked child."""
         return inner_lock(self._binding.inner).open_blocks
 
-    def _new_block(self) -> EnteredBlock[Any]:
+    def _new_block(self) -> Block:
         bound = self._binding.current()
         here = inner_lock(bound.here).client if bound.here else None
-        block = EnteredClaim(bound.portal, inner_lock(bound.inner).new_block, here)
+        inner = inner_lock(bound.inner)
+        make = partial(EnteredClaim, bound.portal, inner.new_block, here)
+        block = following_transactions(bound.portal, make, partial(Holding, inner.target, inner.limit))
         self._open_blocks.check_not_nested(self._open_block(block), blocks_loop=_is_in_loop())
         return block
 
-    def _keep(self, block: EnteredBlock[Any]) -> None:
+    def _keep(self, block: Block) -> None:
         self._open_blocks.add(self._open_block(block), blocks_loop=_is_in_loop())
 
-    def _take_kept(self) -> EnteredBlock[Any]:
+    def _take_kept(self) -> Block:
         caller_of_exit = sys._getframe(2)
         return self._open_blocks.pop(threading.current_thread(), caller_of_exit)
 
-    def _open_block(self, block: EnteredBlock[Any]) -> OpenBlock[Any]:
+    def _open_block(self, block: Block) -> OpenBlock[Any]:
         caller_of_enter = sys._getframe(3)
         target = inner_lock(self._inner).target
         return OpenBlock(block, threading.current_thread(), caller_of_enter, target, lambda: block.is_abandoned)

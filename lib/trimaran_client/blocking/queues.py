@@ -85,7 +85,7 @@ class BlockingJob(ClaimAdapter[Job]):
 
     @same_as(Job.ack)
     def ack(self, *ops: Op) -> None:
-        check_no_django_transaction("a job cannot be acknowledged")
+        check_no_django_transaction("a job cannot be acknowledged", also_manual=True)
         self._run(Job.ack, *ops)
 
     release = releasing(Job.release)

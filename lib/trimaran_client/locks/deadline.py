@@ -9,7 +9,9 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Iterator
 from contextlib import AbstractContextManager, asynccontextmanager, contextmanager, nullcontext
+from contextvars import ContextVar
 from math import inf
+from typing import Final, NamedTuple
 
 import anyio
 
@@ -21,6 +23,19 @@ from trimaran_client.data.key_forms import PERMIT
 from trimaran_client.data.requests import Get, prefix_bounds
 from trimaran_client.data.values import KeyValue
 from trimaran_client.life.timeouts import GRACE_S, WAIT_DEADLINE_S_MIN, CallTimeout, WaitOver, deadline, left_s
+
+
+class WaitRule(NamedTuple):
+    """For the locks of a caller that may be in a deadlock (../blocking/kept.py)."""
+
+    #: It applies if the call has none, and `reason` then ends the message.
+    timeout_s: float
+    reason: str
+    #: The caller's own keys, which it need not wait for.
+    passed: frozenset[bytes]
+
+
+WAIT_RULE: Final[ContextVar[WaitRule | None]] = ContextVar("WAIT_RULE", default=None)
 
 
 def first_of(prefix: bytes) -> Get:
@@ -79,6 +94,10 @@ async def waiting_for(
     `what` begins the message: "lock jobs was not acquired". The holder has the first key under `prefix`, unless that
     has a semaphore with a `limit`. If the cluster does not respond, the TimeoutError is also a DeadlineExceeded.
     """
+    reason = ""
+    if timeout_s is None and (rule := WAIT_RULE.get()):
+        timeout_s = rule.timeout_s
+        reason = f"; {rule.reason}"
     with responding_within(client.backend, timeout_s, what):
         ends_at = wait_end(timeout_s)
         try:
@@ -97,7 +116,7 @@ async def waiting_for(
             if is_late and is_outage(client.backend, error):
                 raise CallTimeout(f"{what} within {timeout_s:g} s; {error}") from error
             raise
-    raise TimeoutError(f"{what} within {timeout_s:g} s{holder}")
+    raise TimeoutError(f"{what} within {timeout_s:g} s{holder}{reason}")
 
 
 async def _holder(client: BaseClient, prefix: bytes) -> str:

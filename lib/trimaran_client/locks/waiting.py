@@ -22,7 +22,7 @@ from trimaran_client.calls.outage import retry_during_outage
 from trimaran_client.calls.watching import outlasting
 from trimaran_client.data.requests import Get, SortBy, fresh, prefix_bounds
 from trimaran_client.data.values import KeyValue, RangePage, StoreReplaced, WatchCompacted
-from trimaran_client.locks.deadline import is_claim, waiting_until
+from trimaran_client.locks.deadline import WAIT_RULE, is_claim, waiting_until
 from trimaran_client.process.log_relay import LOG
 
 
@@ -84,13 +84,20 @@ async def until_first(
     therefore wakes at most `limit` waiters.
     """
     start, end = prefix_bounds(prefix)
-    request = Get(start, end, limit=limit, sort_by=by, order="descend")
+    rule = WAIT_RULE.get()
+    passed = rule.passed if rule else frozenset()
+    request = Get(start, end, limit=limit + len(passed), sort_by=by, order="descend")
     if by == "create_revision":
         request = replace(request, max_create_revision=revision - 1)
     else:
         request = replace(request, max_mod_revision=revision - 1)
     has_warned = False
-    while len(page := await read_again(client, request)) == limit:
+    while True:
+        page = await read_again(client, request)
+        if passed:
+            page = replace(page, kvs=tuple(kv for kv in page if kv.key not in passed))
+        if len(page) < limit:
+            return
         if not has_warned:
             has_warned = warn_of_ordinary_key(page, prefix, ends_at)
         if limit == 1:

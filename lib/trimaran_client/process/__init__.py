@@ -6,6 +6,7 @@ file_locks.py          locks that show which processes are alive
 forking.py             which process owns an object
 caught.py              carries an exception to another thread
 shared_loop.py         the event loop of the async jobs of blocking stores
-django_connections.py  Django's database connections and transactions
+django_connections.py  Django's database connections
+django_transactions.py  their transactions
 log_relay.py           the loggers, whose handlers stay out of the client's thread
 """

@@ -23,10 +23,18 @@ def close_django_connections() -> None:
         db.connections.close_all()
 
 
-def check_no_django_transaction(what: str) -> None:
-    """Raise RuntimeError inside this thread's `transaction.atomic`, unless a TestCase has opened that around a test."""
+def check_no_django_transaction(what: str, *, also_manual: bool = False) -> None:
+    """Raise RuntimeError inside this thread's `transaction.atomic`, unless a TestCase has opened that around a test.
+
+    With `also_manual`, the same holds for an open connection without autocommit.
+    """
     if not uses_django():
         return
-    for connection in sys.modules["django.db"].connections.all():
-        if connection.in_atomic_block and not all(block._from_testcase for block in connection.atomic_blocks):
-            raise RuntimeError(f"{what} inside transaction.atomic, because a rollback would lose the job")
+    for connection in sys.modules["django.db"].connections.all(initialized_only=True):
+        if connection.in_atomic_block:
+            if not all(block._from_testcase for block in connection.atomic_blocks):
+                raise RuntimeError(f"{what} inside transaction.atomic, because a rollback would lose the job")
+        elif also_manual and connection.connection is not None and not connection.autocommit:
+            raise RuntimeError(
+                f"{what} without autocommit, because a rollback would lose the job: commit, and turn autocommit on first"
+            )

@@ -69,17 +69,17 @@ class SharedLoop:
             with suppress(SystemExit, KeyboardInterrupt):
                 self.loop.run_forever()
 
-    def run(self, call: Awaitable[None]) -> None:
+    def run(self, call: Awaitable[object]) -> object:
         """Block until the call has ended. Its task gets the context variables of this thread."""
         caught = asyncio.run_coroutine_threadsafe(self._as_run(call), self.loop).result()
-        caught.take()
+        return caught.take()
 
-    async def _as_run(self, call: Awaitable[None]) -> Caught:
+    async def _as_run(self, call: Awaitable[object]) -> Caught:
         run = SharedRun(self)
         _CURRENT.set(run)
         self.runs.add(run)
         with Caught() as caught:
-            await call
+            caught.result = await call
         self.runs.discard(run)
         return caught
 

@@ -69,7 +69,7 @@ def check_value(value: object) -> None:
 
 
 class Once(NamedTuple):
-    """The arguments of `enqueue_once`. `key` is the store's key for the program's."""
+    """The arguments of `enqueue_once`. `key` is the store's key for the program's, which stays if `within_s` is 0."""
 
     key: bytes
     within_s: int
@@ -78,15 +78,16 @@ class Once(NamedTuple):
 class Enqueuing:
     """One call. A thread may `try_here` first, and needs `finish` only if that returns False. Then `job_id` is the result."""
 
-    def __init__(self, client: BaseClient, keys: QueueKeys, value: bytes, delay_s: float, once: Once | None) -> None:
+    def __init__(self, client: BaseClient, keys: QueueKeys, job_id: bytes, value: bytes, once: Once | None) -> None:
         check_value(value)
         self._client = client
         self._producer = producer_of(client)
-        self.job_id = self._producer.new_id(delay_s)
+        self.job_id = job_id
         self._key = keys.first_place(self.job_id)
         self._value = value
         self._fence = keys.fence(self.job_id)
         self._once = once
+        self._lasting_s = once.within_s if once else 0
         self._began = SYSTEM.monotonic()
         revision, recent_until = self._producer.seen
         #: The next write requires that the fence is no newer than this. 0 until one has been read.
@@ -98,7 +99,7 @@ class Enqueuing:
     async def try_here(self, backend: Backend, failures: list[ApiError]) -> bool:
         """Try once on the calling thread. An error that is not among the backend's `failures` is a signal handler's."""
         lease_id = self._usable_lease()
-        if self._once and not lease_id:
+        if self._lasting_s and not lease_id:
             return False
         is_complete = await self._attempt(backend, lease_id)
         error = self._doubt or self._denial
@@ -116,7 +117,7 @@ class Enqueuing:
         return SYSTEM.monotonic() - self._began
 
     def _usable_lease(self) -> int:
-        return self._producer.leases.usable(self._once.within_s) if self._once else 0
+        return self._producer.leases.usable(self._lasting_s) if self._lasting_s else 0
 
     async def _next_step(self) -> bool:
         """Returns whether the call is complete."""
@@ -129,8 +130,8 @@ class Enqueuing:
             await self._client.put(self._key, self._value)  # a producer that may only write gets no retry
             return True
         lease_id = self._usable_lease()
-        if self._once and not lease_id:
-            lease_id = await self._producer.leases.grant(backend, self._once.within_s)
+        if self._lasting_s and not lease_id:
+            lease_id = await self._producer.leases.grant(backend, self._lasting_s)
         return await self._attempt(backend, lease_id)
 
     async def _attempt(self, backend: Backend, lease_id: int) -> bool:

@@ -7,7 +7,7 @@
     {name}/.errors/{id}                 why it did: a Failure.
     {name}/claims/{id}                  exists while a consumer has the job, on a lease that has no other key.
     {name}/attempts/{id}                put with each claim, so its version, less its value if any, counts the deliveries.
-    {name}/.moved/{id}                  a note on a job under `retries/`: its key, for cancelling.py.
+    {name}/.moved/{id}                  a note on a job under `retries/`: its key, for finding.py.
     {name}/.failing/{id}                another: its last Failure.
     {name}/.once/{hash of a key}        the ID of the job that `enqueue_once` has added for that key.
     {name}/.fences/{two digits of IDs}  written after an enqueue without a response (enqueuing.py).

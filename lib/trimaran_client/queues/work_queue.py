@@ -23,10 +23,10 @@ from trimaran_client.life.closing import checked_stop_timeout
 from trimaran_client.life.timeouts import one_call
 from trimaran_client.locks.session import SessionClient
 from trimaran_client.process.system import SYSTEM
-from trimaran_client.queues.cancelling import cancel_job
 from trimaran_client.queues.consumer import Consumer, ConsumingWorker, JobForThread
 from trimaran_client.queues.delivery import Delivery, Source
 from trimaran_client.queues.enqueuing import Enqueuing, Once, producer_of
+from trimaran_client.queues.finding import cancel_job
 from trimaran_client.queues.front import read_together
 from trimaran_client.queues.idle_line import IdleLine
 from trimaran_client.queues.job import Job
@@ -329,7 +329,8 @@ def source_of(queue: WorkQueue) -> Source:
 
 
 def start_enqueuing(queue: WorkQueue, value: bytes, delay_s: float | timedelta, once: Once | None = None) -> Enqueuing:
-    return Enqueuing(queue._client, queue._keys, value, seconds(delay_s), once)
+    job_id = producer_of(queue._client).new_id(seconds(delay_s))
+    return Enqueuing(queue._client, queue._keys, job_id, value, once)
 
 
 def checked_once(queue: WorkQueue, key: KeyLike, within_s: float | timedelta) -> Once:

@@ -15,6 +15,7 @@ from trimaran_client.data.durations import seconds
 from trimaran_client.data.kinds import check_async
 from trimaran_client.data.named import Named
 from trimaran_client.data.requests import KeyLike, encode_key
+from trimaran_client.keys.namespace import unwrapped
 from trimaran_client.locks.claim import Claim
 from trimaran_client.locks.claim_request import enter_unique
 from trimaran_client.locks.deadline import waiting_for
@@ -75,3 +76,8 @@ class Hold:
     ) -> None:
         assert self._claim is not None
         await self._claim.end_block(error)
+
+
+def target_and_kind(hold: Hold) -> tuple[object, str]:
+    """What it holds, across all views of its client."""
+    return unwrapped(hold._session.client.backend, hold._prefix), hold._kind

@@ -12,7 +12,7 @@ from tests.servers import REPOSITORY
 pytestmark = pytest.mark.long
 
 SETTINGS = """
-INSTALLED_APPS = ["django.contrib.contenttypes", "django.contrib.staticfiles", "jobs"]
+INSTALLED_APPS = ["django.contrib.contenttypes", "django.contrib.staticfiles", "trimaran_django", "jobs"]
 STATIC_URL, STATIC_ROOT = "/static/", "static"
 DATABASES = {"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "db"}}
 TRIMARAN = {"location": "real-data", "backup_url": "real-backup", "audit_log": "real-audit", "max_txn_ops": 20}

@@ -22,7 +22,7 @@ GROW = "trimaran cluster init prod --from ./data"
 DJANGO_TEST = re.search("`(python -m django .*?)`", PAGE)[1]
 SERVERS = {
     "shop": f"{SERVE} --port ",
-    "django_shop": re.search("`(gunicorn .*?)`", PAGE)[1] + " --bind 127.0.0.1:",
+    "django_quickstart": re.search("`(gunicorn .*?)`", PAGE)[1] + " --bind 127.0.0.1:",
 }
 
 

@@ -1,63 +1,102 @@
-"""The Django variant of the quick start on PostgreSQL, with a job that writes a row."""
+"""The shop of docs/django.md, with that page's commands, and under load while its processes are killed."""
 
+import json
+import os
 import re
 import shutil
+import signal
+from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, suppress
+from pathlib import Path
+from threading import Event
 
+import httpx
 import pytest
 
 import trimaran
 from tests.apps.cli.composed import shell
-from tests.apps.host.shared.hosts import until
+from tests.apps.host.shared.hosts import replace_host, until
 from tests.plugins.order.server import USER, one_postgres
-from tests.project.examples.quickstart import DJANGO_TEST, EXAMPLES, ready, serving
+from tests.project.examples.quickstart import EXAMPLES, ready, serving
 from tests.servers import REPOSITORY
 
-#: The slow order's job lasts until its worker is stopping.
-LABELS = """
-import pathlib, time
-from django.db import connection
-from trimaran_client.life.in_progress import in_progress
+pytestmark = [pytest.mark.long, pytest.mark.cluster]
 
-def print_label(job):
-    while job.value == b'"slow"' and not (in_progress().is_exiting or job._portal.is_closing):
-        pathlib.Path("began").touch()
-        time.sleep(0.01)
-    with connection.cursor() as cursor:
-        cursor.execute("CREATE TABLE IF NOT EXISTS labels (item json, attempt int)")
-        cursor.execute("INSERT INTO labels VALUES (%s, %s)", [job.value.decode(), job.attempt])
-"""
+PAGE = (REPOSITORY / "docs/django.md").read_text()
+MIGRATE, SERVE = re.search(r"```sh\n(.*?)\n(gunicorn .*?)\n```", PAGE, re.DOTALL).groups()
+ORDERS = (
+    "python -m django shell --settings settings -v0 -c 'import json; from shop.models import Order; "
+    'print(json.dumps(list(Order.objects.values_list("tenant", "number", "task_id"))))\''
+)
+#: So that the test can kill the workers.
+NOTE_WORKER = "\nimport pathlib\npathlib.Path(f'worker-{os.getpid()}').touch()\n"
 
 
-def make_project(folder, postgres):
-    shutil.copytree(EXAMPLES / "django_shop", folder)
-    source = (folder / "shop.py").read_text().replace('print("label:", job.value.decode())', "print_label(job)")
-    (folder / "shop.py").write_text(LABELS + source.replace("retry_delay_s=10", "stop_timeout_s=60"))
-    address = {"HOST": "127.0.0.1", "PORT": postgres.port, "USER": USER, "NAME": "postgres"}
-    with (folder / "settings.py").open("a") as settings:
-        settings.write(f"DATABASES['default'] = {address | {'ENGINE': 'django.db.backends.postgresql'}}")
-    head = (folder / "wsgi.py").read_text().replace("wsgi", "asgi").partition("application = ")[0]
-    (folder / "asgi.py").write_text(head + re.search("# asgi.py[^`]*", (REPOSITORY / "docs/django.md").read_text())[0])
+@pytest.fixture
+def folder(tmp_path):
+    return shutil.copytree(EXAMPLES / "django_shop", tmp_path / "shop")
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("server", [None, "uvicorn asgi:application --port "], ids=["gunicorn", "uvicorn"])
-def test_jobs_survive_a_database_restart_a_test_run_and_a_graceful_stop(tmp_path, server):
-    def order(item):
-        assert http.post(f"/orders/{item}").status_code == 202
+def test_its_own_test_passes_and_its_migration_is_complete(folder):
+    shell(folder, "python -m django makemigrations --check --settings settings")
+    assert "Ran 1 test" in shell(folder, "python -m django test --settings settings 2>&1")
 
-    with one_postgres() as postgres:
-        make_project(folder := tmp_path / "django_shop", postgres)
+
+@pytest.mark.parametrize("database", ["sqlite", "postgresql"])
+def test_each_committed_order_has_one_result_although_workers_and_the_host_are_killed(folder, database):
+    def order(tenant):
+        while not done.wait(0.05):
+            with suppress(httpx.TransportError):  # its worker was killed
+                response = http.post(f"/{tenant}/orders/tea")
+                if response.status_code == 202:
+                    accepted.append(response.text.strip())
+
+    def kill_worker():
+        worker = next(folder.glob("worker-*"))
+        worker.unlink()
+        os.kill(int(worker.name.removeprefix("worker-")), signal.SIGKILL)
+
+    accepted, done = [], Event()
+    with ExitStack() as stack:
+        if database == "postgresql":
+            postgres = stack.enter_context(one_postgres())
+            given = {"HOST": "127.0.0.1", "PORT": postgres.port, "USER": USER, "NAME": "postgres", "OPTIONS": {}}
+            append(
+                folder / "settings.py", f"DATABASES['default'] |= {given | {'ENGINE': 'django.db.backends.postgresql'}}"
+            )
+        append(folder / "wsgi.py", NOTE_WORKER)
+        shell(folder, MIGRATE)
+        http = ready(stack.enter_context(serving(folder, server=f"{SERVE} --bind 127.0.0.1:")))
+        with ThreadPoolExecutor() as pool:
+            loads = [pool.submit(order, tenant) for tenant in ("acme", "acme", "globex", "initech")]
+            try:
+                for kill in (
+                    kill_worker,
+                    lambda: replace_host(folder / "data", signal.SIGKILL),
+                    kill_worker,
+                    kill_worker,
+                    bool,
+                ):
+                    goal = len(accepted) + 20
+                    until(lambda goal=goal: len(accepted) > goal)
+                    kill()
+            finally:
+                done.set()
+        for each in loads:
+            each.result()
+        orders = json.loads(shell(folder, ORDERS))
+        pages = [f"/{tenant}/status/{number}" for tenant, number, _ in orders]
+        assert (len(set(pages)), set(accepted) - set(pages)) == (len(pages), set())
+        for page in pages:
+            until(lambda page=page: " for tea" in http.get(page).text)
         with trimaran.open_store_blocking(folder / "data") as store:
-            orders = store.work_queue("orders")
-            with serving(folder, "--workers=1", server=server) as http:
-                ready(http)
-                for item in ("tea", "cake"):
-                    order(item)
-                    until(lambda: not orders.count())
-                    postgres.stop()
-                    postgres.start()
-                shell(folder, DJANGO_TEST)
-                order("slow")
-                until((folder / "began").exists)
-            assert orders.count() == 0
-        assert postgres.sql("SELECT * FROM labels") == [("tea", 1), ("cake", 1), ("slow", 1)]
+            with store.history("tasks/default/.results/", prefix=True) as history:
+                written = [event.kv for change in history for event in change.events]
+            assert store.work_queue("tasks/default/default").count() == 0
+        results = Counter(Path(kv.name).name for kv in written if json.loads(kv.value)["has_succeeded"])
+        assert results == {task_id: 1 for _, _, task_id in orders}
+
+
+def append(path, text):
+    path.write_text(path.read_text() + text + "\n")

@@ -34,7 +34,7 @@ def test_page_shows_the_examples():
     *service, test, settings = re.findall(r"```py\n(.*?)```", PAGE, re.DOTALL)
     assert "\n\n".join(service) == (EXAMPLES / "shop/shop.py").read_text()
     assert test == (EXAMPLES / "shop/test_shop.py").read_text()
-    assert settings in (EXAMPLES / "django_shop/settings.py").read_text()
+    assert settings in (EXAMPLES / "django_quickstart/settings.py").read_text()
 
 
 @pytest.fixture(params=SERVERS)

@@ -18,7 +18,7 @@ from tests.plugins.pages.console.browser import running_browser
 from tests.project.examples.quickstart import EXAMPLES, SERVERS, EventSource, every_version, ready, serving
 
 #: A busy machine may need more than the page's five seconds to stop. An endless stream exceeds any grace period.
-LONG_GRACE = {"shop": "--timeout-graceful-shutdown=30", "django_shop": "--graceful-timeout=30"}
+LONG_GRACE = {"shop": "--timeout-graceful-shutdown=30", "django_quickstart": "--graceful-timeout=30"}
 LISTEN = """
 window.items = [];
 window.opened = 0;

@@ -28,8 +28,10 @@ DJANGO = """
 import django, doctest, sys
 from django.conf import settings
 database = {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}
-settings.configure(TRIMARAN={"location": "data"}, DATABASES={"default": database})
+settings.configure(TRIMARAN={"location": "data"}, DATABASES={"default": database}, INSTALLED_APPS=["trimaran_django"])
 django.setup()
+from django.core.management import call_command
+call_command("migrate", verbosity=0)
 if "run_jobs" in sys.argv[1]:
     import trimaran_django.fixtures
     trimaran_django.fixtures.pytest_addoption()

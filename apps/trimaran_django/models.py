@@ -1,0 +1,21 @@
+"""The outbox's table (outbox.py). Import this only once the apps are loaded, and only if this one is installed."""
+
+from __future__ import annotations
+
+from django.db import models
+
+
+class Outbox(models.Model):  # type: ignore[misc]
+    """A job whose transaction has committed, until it is in the store."""
+
+    id = models.CharField(primary_key=True, max_length=64)
+    #: The queue's name, with the prefixes of its namespaces.
+    queue = models.BinaryField()
+    value = models.BinaryField()
+    #: How often a process has found it left behind, and has tried to send it.
+    retries = models.PositiveIntegerField(default=0)
+
+    class Meta:
+        """Nobody edits it in the admin."""
+
+        default_permissions = ()

@@ -1,0 +1,253 @@
+"""Adds a job to the store if and only if a transaction of the database commits.
+
+Only a row can commit together with the application's rows, so the job is first a row. A *sender* then
+
+1. adds the job together with a *mark*, unless that mark exists,
+2. deletes the row,
+3. and only then lets the mark expire.
+
+So the mark outlasts the row, and any number of senders can repeat these steps, as long as each has seen the row recently. The
+first sender is a hook after the commit. A thread of each started process, the *sweeper*, sends the rows that are left behind.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from functools import partial
+from math import inf
+from typing import Any, Final, NamedTuple
+
+from django.apps import apps
+from django.db import OperationalError, ProgrammingError, connections, router, transaction
+from django.db.models import F
+
+from trimaran.api.errors import ApiError, NoSpace
+from trimaran_client.blocking.adapters import inner_of, portal_of
+from trimaran_client.blocking.client import BlockingClient
+from trimaran_client.blocking.queues import complete_enqueuing
+from trimaran_client.calls.outage import is_closed, is_outage
+from trimaran_client.data.requests import Key, Put, creation
+from trimaran_client.process.forking import Process
+from trimaran_client.process.log_relay import LOG
+from trimaran_client.process.system import SYSTEM
+from trimaran_client.queues.enqueuing import Enqueuing, Once
+from trimaran_client.queues.job_keys import QueueKeys
+from trimaran_django.leases import write_expiring
+
+INSTALL_STEP: Final = 'add "trimaran_django" to INSTALLED_APPS, and run `manage.py migrate`'
+_TABLE: Final = "trimaran_outbox"
+#: A sender must have seen a row this recently, and its mark then lasts for ten times as long.
+_SEEN_S: Final = 60
+_MARK_S: Final = 10 * _SEEN_S
+#: How long a request waits for the store. After an outage, requests leave their rows to the sweeper for as long again.
+_HOOK_S: Final = 3.0
+_SWEEPER_S: Final = 30.0
+#: The pause between two sweeps. It is random, so that processes take turns.
+SWEEP_S = (5.0, 15.0)
+#: One transaction of the store has the marks of a page, so this must stay below any `max_txn_ops`.
+_PAGE_ROWS: Final = 16
+#: The server is asked whether it accepts a larger value, while the transaction can still roll back.
+_LARGE_BYTES: Final = 64 * 1024
+
+
+class Row(NamedTuple):
+    id: str
+    queue: bytes
+    value: bytes
+
+    @property
+    def mark(self) -> bytes:
+        return QueueKeys(self.queue).once(b"\0outbox/" + self.id.encode())
+
+
+def is_installed() -> bool:
+    return bool(apps.is_installed("trimaran_django"))
+
+
+def _rows(alias: str) -> Any:
+    return apps.get_model("trimaran", "Outbox").objects.using(alias)
+
+
+@contextmanager
+def _naming_the_migration(alias: str) -> Iterator[None]:
+    try:
+        yield
+    except (OperationalError, ProgrammingError) as error:
+        if _TABLE not in str(error):
+            raise
+        raise type(error)(f"{error}: run `manage.py migrate --database {alias}` to create that table") from error
+
+
+def find(alias: str, job_id: str) -> Row | None:
+    """The job's row, if it is committed or the caller's own, and is not yet deleted."""
+    with _naming_the_migration(alias):
+        return next(iter(_read(_rows(alias).filter(id=job_id))), None)
+
+
+def _read(rows: Any) -> list[Row]:
+    found = rows.values_list("id", "queue", "value")
+    return [Row(job_id, bytes(queue), bytes(value)) for job_id, queue, value in found]
+
+
+class Outbox:
+    """The sender of one client in one process. A `strict` one raises its errors, and has no sweeper, as a test needs."""
+
+    def __init__(self, store: BlockingClient, *, is_strict: bool) -> None:
+        self._store = store
+        self._hurried = store if is_strict else store.using(timeout_s=_HOOK_S)
+        self._is_strict = is_strict
+        self._skips_until = -inf
+        self._sweeper: dict[None, threading.Thread] = {}
+        #: The databases that are known to have the table.
+        self._migrated: set[str] = set()
+        #: The problems that the last sweep has logged, and those of the current one.
+        self._logged: set[str] = set()
+        self._problems: set[str] = set()
+
+    def add(self, alias: str, row: Row) -> None:
+        """Call this inside the transaction."""
+        if len(row.value) > _LARGE_BYTES:
+            self._check_size(row)
+        rows = _rows(alias)
+        with _naming_the_migration(alias):
+            rows.bulk_create([rows.model(**row._asdict())])  # unlike `save`, this sends no signal
+        if connections[alias].in_atomic_block:
+            transaction.on_commit(partial(self._send_committed, alias, row, SYSTEM.boot_time()), using=alias)
+        if not connections[alias].in_atomic_block or not connections[alias].commit_on_exit:
+            self.start_sweeper()  # Django runs no hook after a manual commit
+
+    def _check_size(self, row: Row) -> None:
+        """Raises the error with which the store would refuse the job for ever. This request writes nothing."""
+        padding = row.mark * 4  # about as much as the real request has besides the value
+        try:
+            self._hurried.txn(compare=[Key(padding).version < 0], success=[Put(row.mark, row.value)])
+        except ApiError as error:
+            if not self._may_pass(error):
+                raise
+
+    def _may_pass(self, error: Exception) -> bool:
+        """Whether it would hit any other row too."""
+        backend = inner_of(self._store).backend
+        if not isinstance(error, ApiError):
+            return True
+        return is_outage(backend, error) or is_closed(backend, error) or isinstance(error, NoSpace)
+
+    def withdraw(self, row: Row) -> bool:
+        """Keep a row from becoming a job, by writing its mark. False if it has been sent."""
+        return bool(self._store.txn(success=[creation(Put(row.mark, row.id.encode()))]).results[0])
+
+    # -- sending
+
+    def _send_committed(self, alias: str, row: Row, added_at: float) -> None:
+        """Never raises: the transaction has committed, and Django would skip its other hooks."""
+        if SYSTEM.monotonic() < self._skips_until:
+            return
+        try:
+            seen_at = added_at
+            if SYSTEM.boot_time() - added_at > _SEEN_S / 2:  # a sweeper may have finished with it long ago
+                seen_at = SYSTEM.boot_time()
+                if find(alias, row.id) is None:
+                    return
+            if self._add_job(self._hurried, row, seen_at):
+                self._forget(self._hurried, alias, [row])
+        except Exception as error:
+            if self._is_strict:
+                raise
+            LOG.warning("job %s may stay in the table %s for now, and is sent from there: %r", row.id, _TABLE, error)
+            if self._may_pass(error):
+                self._skips_until = SYSTEM.monotonic() + _HOOK_S
+            self.start_sweeper()
+
+    def _add_job(self, store: BlockingClient, row: Row, seen_at: float) -> bool:
+        """Returns False if the row was seen too long ago, as after a pause of the process."""
+        if SYSTEM.boot_time() - seen_at > _SEEN_S:
+            return False
+        once = Once(row.mark, within_s=0)
+        complete_enqueuing(store, Enqueuing(inner_of(store), QueueKeys(row.queue), row.id.encode(), row.value, once))
+        return True
+
+    def _forget(self, store: BlockingClient, alias: str, sent: Sequence[Row]) -> None:
+        with connections[alias].cursor() as cursor:  # the model's `delete` would load the rows for any global receiver
+            places = ", ".join(["%s"] * len(sent))
+            cursor.execute(f"DELETE FROM {_TABLE} WHERE id IN ({places})", [row.id for row in sent])  # noqa: S608
+
+        def expire_marks(lease_id: int) -> None:
+            store.txn(success=[Put(row.mark, row.id.encode(), lease_id) for row in sent])
+
+        write_expiring(store, _MARK_S, expire_marks, len(sent))
+
+    # -- the sweeper
+
+    def start_sweeper(self) -> None:
+        """It runs until the client closes."""
+        thread = threading.Thread(target=self._sweep_until_closed, name="trimaran outbox", daemon=True)
+        if not self._is_strict and self._sweeper.setdefault(None, thread) is thread:
+            thread.start()
+
+    def _sweep_until_closed(self) -> None:
+        while not portal_of(self._store).is_closing:
+            self.sweep()
+            threading.Event().wait(SYSTEM.random.uniform(*SWEEP_S))
+
+    def sweep(self) -> None:
+        """Send the rows of all databases, on connections of this thread, which it then closes."""
+        for alias, given in connections.settings.items():
+            if given["ENGINE"] == "django.db.backends.dummy":
+                continue
+            try:
+                try:
+                    self._sweep(alias)
+                finally:
+                    connections[alias].close()
+            except Exception as error:
+                self._report(f"the outbox of the database {alias!r} is not being sent: {error!r}")
+        self._logged = self._problems
+        self._problems = set()
+
+    def _report(self, problem: str) -> None:
+        if problem not in self._logged and not portal_of(self._store).is_closing:
+            LOG.warning("%s", problem)
+        self._problems.add(problem)
+
+    def _sweep(self, alias: str) -> None:
+        rows = _rows(alias)
+        if not router.allow_migrate_model(alias, rows.model):
+            return
+        connection = connections[alias]
+        connection.set_autocommit(True)  # whatever its settings are, the deletions must last
+        if alias not in self._migrated and _TABLE not in connection.introspection.table_names():
+            return
+        self._migrated.add(alias)
+        store = self._store.using(timeout_s=_SWEEPER_S)
+        after = ""
+        while ids := list(rows.filter(id__gt=after).order_by("id").values_list("id", flat=True)[:_PAGE_ROWS]):
+            after = ids[-1]
+            page = rows.filter(id__in=ids).order_by("id")
+            seen_at = SYSTEM.boot_time()
+            page.update(retries=F("retries") + 1)  # this fails on a replica, whose rows may have been sent long ago
+            sent = [row for row in _read(page) if self._add_unless_refused(store, row, seen_at)]
+            if sent:
+                self._forget(store, alias, sent)
+
+    def _add_unless_refused(self, store: BlockingClient, row: Row, seen_at: float) -> bool:
+        try:
+            return self._add_job(store, row, seen_at)
+        except ApiError as error:
+            if self._may_pass(error):
+                raise
+            self._report(f"the store refuses job {row.id}, which stays in the table {_TABLE}: {error}")
+            return False
+
+
+_OUTBOXES: Final[dict[Process, tuple[BlockingClient, Outbox]]] = {}
+
+
+def outbox_of(store: BlockingClient, *, is_strict: bool) -> Outbox:
+    """That of the project's current client."""
+    known = _OUTBOXES.get(Process.current)
+    if known is None or known[0] is not store:
+        known = store, Outbox(store, is_strict=is_strict)
+        _OUTBOXES[Process.current] = known
+    return known[1]

@@ -1,0 +1,222 @@
+"""Keeps a lock beyond its block, until the Django transaction ends in which that block has run SQL.
+
+Otherwise the next holder would read the rows before the commit, and overwrite them. The same holds for a permit, for a read or
+write lock, and for a session as long as one of its locks is kept. Outside a transaction, none of this is used.
+
+A transaction that asks for the same lock again gets the one that it has kept. It can still wait for another that waits for it,
+and neither the store nor the database sees the whole cycle. So each of its waits has a limit (`limiting_waits`).
+
+Invariant: a transaction does not commit once a lock that it has kept is known to be lost.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from typing import Any, NamedTuple
+
+import anyio
+
+from trimaran.api.errors import ApiError
+from trimaran_client.blocking.blocks import Block, Body, EnteredBlock
+from trimaran_client.blocking.waiting import call_in
+from trimaran_client.data.requests import Get, Txn
+from trimaran_client.life.closed import ClientClosed
+from trimaran_client.locks.claim import claim_of
+from trimaran_client.locks.deadline import WAIT_RULE, WaitRule
+from trimaran_client.locks.inner_claim import KEY_DELETED, InnerClaim
+from trimaran_client.locks.mutex import InnerMutex, LockLost
+from trimaran_client.locks.session import inner_session
+from trimaran_client.process.django_transactions import Transactions, open_transactions
+from trimaran_client.process.log_relay import LOG
+from trimaran_client.process.system import SYSTEM
+from trimaran_client.threads.portal import Portal
+
+#: The limit of a wait in a transaction. It is random, so that only one side of a deadlock gives up.
+WAIT_S = (15.0, 20.0)
+
+
+class Holding(NamedTuple):
+    """What a block holds: `target` is its client and name, and `kind` is "read", "write", a semaphore's limit, or None."""
+
+    target: object
+    kind: str | int | None
+
+
+class _Kept:
+    """An entered block, which ends once neither the program nor a transaction needs it."""
+
+    def __init__(self, portal: Portal[Any], block: EnteredBlock[Any], value: Any) -> None:
+        self._portal = portal
+        self.block = block
+        self.value = value
+        #: None for a session, and after the program's own `release`.
+        self.claim = claim_of(value)
+        self.is_entered = True
+        self.transactions = 0
+
+    def confirm(self, patience_s: float) -> None:
+        if self.claim is None:
+            return
+        try:
+            call_in(self._portal, _confirm, self.claim, patience_s)
+        except ClientClosed as error:
+            raise LockLost(f"{self.claim.what} is lost: its client was closed") from error
+
+    def let_go(self, *, waits: bool) -> None:
+        self.transactions -= 1
+        if self.transactions or self.is_entered:
+            return
+        if not waits:
+            self.block.abandon()
+            return
+        try:
+            self.block.leave((None, None, None))
+        except ApiError as error:  # an error would make the program believe that its commit has failed
+            LOG.warning("a lock was not released in order at the end of its transaction: %s", error)
+        except BaseException:
+            self.block.abandon()
+            raise
+
+
+async def _confirm(claim: InnerClaim, patience_s: float) -> None:
+    """Ask the store too, because the watch of the claim's key may lag."""
+    if claim.is_leaving:  # the client is closing
+        raise ClientClosed
+    claim.check()
+    with anyio.move_on_after(patience_s), suppress(ApiError):
+        if not await claim.backend.txn(Txn((claim.held,), (Get(claim.key, count_only=True),))):
+            claim.lose(KEY_DELETED)
+    claim.check()
+
+
+@contextmanager
+def limiting_waits(passed: frozenset[bytes] = frozenset()) -> Iterator[None]:
+    """Limit the waits of the calls that are made here. They do not wait for the keys in `passed`."""
+    rule = WaitRule(
+        round(SYSTEM.random.uniform(*WAIT_S), 1),
+        "inside a transaction, a wait ends after that time, because it may be a deadlock: take locks in one order, or "
+        "pass timeout_s",
+        passed,
+    )
+    token = WAIT_RULE.set(rule)
+    try:
+        yield
+    finally:
+        WAIT_RULE.reset(token)
+
+
+def following_transactions(
+    portal: Portal[Any],
+    make: Callable[[], EnteredBlock[Any]],
+    holding: Callable[[], Holding] | None,
+    mutex: InnerMutex | None = None,
+) -> Block:
+    """The block of a lock, or without `holding` of a session. `mutex` is the program's own object, if it has one."""
+    transactions = open_transactions()
+    if not transactions:
+        return make()
+    return _BlockInTransaction(portal, make, holding() if holding else None, mutex, transactions)
+
+
+class _BlockInTransaction(Block):
+    _block: EnteredBlock[Any] | None = None
+    _kept: _Kept | None = None
+
+    def __init__(
+        self,
+        portal: Portal[Any],
+        make: Callable[[], EnteredBlock[Any]],
+        holding: Holding | None,
+        mutex: InnerMutex | None,
+        transactions: list[Transactions],
+    ) -> None:
+        self._portal = portal
+        self._make = make
+        self._holding = holding
+        self._mutex = mutex
+        #: How many statements each had run before the block.
+        self._statements = {each: each.statements for each in transactions}
+        self._lends_claim = False
+
+    def enter(self) -> Any:
+        kept = self._reusable()
+        if kept is None:
+            with limiting_waits(self._own_read_keys()):
+                self._block = self._make()
+            self._kept = _Kept(self._portal, self._block, self._block.enter())
+            return self._kept.value
+        assert kept.claim is not None
+        kept.claim.check()
+        self._kept = kept
+        kept.is_entered = True
+        if self._mutex is not None and self._mutex.claim is None:
+            self._lends_claim = True
+            self._mutex.claim = kept.claim
+        return kept.value
+
+    def _idle(self, kind: str | int | None) -> list[_Kept]:
+        """The locks of this name and kind that are kept, and whose blocks have ended."""
+        if self._holding is None:
+            return []
+        name = self._holding._replace(kind=kind)
+        kept = [each for transaction in self._statements for each in transaction.kept_as(name)]
+        return [each for each in kept if each.claim is not None and not each.is_entered]
+
+    def _reusable(self) -> _Kept | None:
+        if self._holding is None:
+            return None
+        candidates = self._idle(self._holding.kind)
+        if self._holding.kind == "read":
+            candidates += self._idle("write")
+        return next(iter(candidates), None)
+
+    def _own_read_keys(self) -> frozenset[bytes]:
+        """A write lock must not wait for the transaction's own read locks, which stay until it ends."""
+        if self._holding is None or self._holding.kind != "write":
+            return frozenset()
+        return frozenset(each.claim.key for each in self._idle("read") if each.claim is not None)
+
+    def leave(self, body: Body) -> bool:
+        kept = self._kept
+        assert kept is not None
+        claim = kept.claim
+        if claim is not None and claim.is_leaving:
+            kept.claim = None
+        for transaction, statements in self._statements.items():
+            self._keep_if_needed(kept, transaction, statements)
+        self._step_out(kept)
+        if not kept.transactions:
+            return kept.block.leave(body)
+        if kept.claim is not None and body[0] is None and not kept.claim.is_loss_known:
+            kept.claim.check()
+        return False
+
+    def _keep_if_needed(self, kept: _Kept, transaction: Transactions, statements: int) -> None:
+        names: list[object] = []
+        if self._holding is None:
+            is_needed = bool(transaction.kept_as(inner_session(kept.value)))
+        elif kept.claim is None:
+            is_needed = False
+        else:
+            is_needed = transaction.has_run_since(statements)
+            names = [self._holding, kept.claim.session]
+        if is_needed and transaction.keep(kept, names):
+            kept.transactions += 1
+
+    def _step_out(self, kept: _Kept) -> None:
+        kept.is_entered = False
+        if self._lends_claim and self._mutex is not None:
+            self._mutex.claim = None
+
+    def abandon(self, _guard: object = None) -> None:
+        self.is_abandoned = True
+        block = self._block
+        if self._kept is not None:
+            self._step_out(self._kept)
+            if self._kept.transactions:  # their end releases it
+                return
+            block = self._kept.block
+        if block is not None:
+            block.was_missed = self.was_missed
+            block.abandon()

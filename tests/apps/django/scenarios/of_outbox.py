@@ -1,0 +1,187 @@
+"""A job of `enqueue_on_commit` exists if and only if its transaction has committed."""
+
+import subprocess
+from contextlib import suppress
+from pathlib import Path
+from unittest.mock import patch
+
+from django.db import DatabaseError, transaction
+from django.db.models.signals import post_delete, post_save
+from rig import manage, process, raises, sql, together, until
+
+import trimaran_django
+from trimaran import errors
+from trimaran.recipes import QueueEmpty
+from trimaran_client.process.system import SYSTEM
+from trimaran_django import outbox, store
+from trimaran_django.lazy import project_outbox
+
+orders = store.namespace("shop/").work_queue("orders")
+
+
+def rows():
+    return sql("SELECT count(*) FROM trimaran_outbox")[0][0]
+
+
+def finish_all():
+    ids = []
+    with suppress(QueueEmpty):
+        while True:
+            with orders.take(timeout_s=0) as job:
+                ids.append(job.id)
+    return ids
+
+
+def sweep():
+    assert together(project_outbox().sweep) == [None]
+
+
+def let_time_pass():
+    for lease in store.leases():
+        with suppress(errors.LeaseNotFound):
+            store.lease_revoke(lease)
+
+
+def left_behind(count=1, value=b""):
+    """Rows whose hooks Django has skipped, because an earlier one has failed."""
+    with suppress(ZeroDivisionError), transaction.atomic():
+        transaction.on_commit(lambda: 1 / 0)
+        ids = [orders.enqueue_on_commit(value) for _ in range(count)]
+    return ids
+
+
+def check_only_a_committed_job_is_added_and_nothing_is_left():
+    signals = []
+    for signal in (post_save, post_delete):
+        signal.connect(lambda **given: signals.append(given), weak=False)
+    with suppress(KeyError), transaction.atomic():
+        orders.enqueue_on_commit(b"rolled back")
+        raise KeyError
+    with transaction.atomic():
+        with suppress(KeyError), transaction.atomic():
+            orders.enqueue_on_commit(b"in a savepoint")
+            raise KeyError
+        job_id = orders.enqueue_on_commit(b"committed")
+        assert orders.count() == 0
+    outside = orders.enqueue_on_commit(b"outside")
+    assert (finish_all(), rows(), signals) == ([job_id, outside], 0, [])
+    let_time_pass()
+    assert not store.get_prefix("")
+
+
+def check_started_process_sends_a_backlog_once_beside_other_senders():
+    ids = left_behind(100)
+    assert orders.count() == 0
+    trimaran_django.start([])
+    together(project_outbox().sweep, project_outbox().sweep)
+    until(lambda: not rows())
+    assert finish_all() == ids
+
+
+def check_job_is_added_once_wherever_its_process_is_killed():
+    for step in ("_add_job", "_forget"):
+        program = f"""
+import os, of_outbox
+from django.db import transaction
+from trimaran_django import outbox
+outbox.Outbox.{step} = lambda *_: os.kill(os.getpid(), 9)
+with transaction.atomic():
+    of_outbox.orders.enqueue_on_commit(b"")
+"""
+        assert process(program).wait() == -9
+        finished = finish_all()
+        let_time_pass()
+        sweep()
+        assert (len(finished + finish_all()), rows()) == (1, 0)
+
+
+def check_hook_that_runs_long_after_a_sweep_adds_nothing():
+    def meanwhile():
+        sweep()
+        finished.extend(finish_all())
+        let_time_pass()
+        SYSTEM.boot_time = lambda now=SYSTEM.boot_time: now() + 1000
+
+    finished = []
+    with transaction.atomic():
+        transaction.on_commit(meanwhile)
+        job_id = orders.enqueue_on_commit(b"")
+    assert finished + finish_all() == [job_id]
+
+
+def check_outage_fails_no_request_and_its_jobs_follow():
+    outbox.SWEEP_S = 0.1, 0.2
+    with patch.object(outbox, "complete_enqueuing", side_effect=errors.NoLeader), transaction.atomic():
+        ids = [orders.enqueue_on_commit(b"") for _ in range(3)]
+    until(lambda: not rows())  # although it has not called `start`
+    assert finish_all() == ids
+
+
+def check_manual_commit_adds_its_job():
+    outbox.SWEEP_S = 0.1, 0.2
+    transaction.set_autocommit(False)
+    job_id = orders.enqueue_on_commit(b"")
+    transaction.commit()
+    transaction.set_autocommit(True)
+    until(lambda: not rows())
+    assert finish_all() == [job_id]
+
+
+def check_large_job_is_refused_before_the_commit_and_a_refused_row_blocks_no_other():
+    with raises(errors.ApiError, "too large"), transaction.atomic():
+        orders.enqueue_on_commit(bytes(199_900))
+    assert rows() == 0
+    with patch.object(outbox, "_LARGE_BYTES", 10**9):
+        left_behind(20, bytes(250_000))
+    ids = left_behind(1, bytes(150_000))
+    sweep()
+    assert (finish_all(), rows()) == (ids, 20)
+
+
+def check_job_can_be_cancelled_while_it_is_a_row():
+    with transaction.atomic():
+        assert orders.cancel(orders.enqueue_on_commit(b""))
+    [job_id] = left_behind()
+    assert [store.work_queue("other").cancel(job_id), orders.cancel(job_id), orders.cancel(job_id)] == [
+        False,
+        True,
+        False,
+    ]
+    sweep()
+    assert (finish_all(), rows()) == ([], 0)
+
+
+def check_missing_table_or_app_names_the_step():
+    def checked():
+        command = manage("check", stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
+        return command.communicate()[0]
+
+    assert manage("makemigrations", "--check", "--dry-run").wait() == 0
+    assert "no issues" in checked()
+    sql("DROP TABLE trimaran_outbox")
+    with raises(DatabaseError, "manage.py migrate"), transaction.atomic():
+        orders.enqueue_on_commit(b"")
+    settings = Path("settings.py").read_text()
+    for change, expected in {
+        "INSTALLED_APPS.pop(0)": 'add "trimaran_django" to INSTALLED_APPS',
+        "TRIMARAN['locaton'] = 'data'": "Did you mean",
+        "TRIMARAN['backup_interval'] = 'soon'": "Invalid value for backup_interval",
+        "TRIMARAN = 'data'": "must be a dict",
+        "TRIMARAN = {}": "names no store",
+        "TASKS['default']['OPTIONS'] = {'retries': 1}": "retries",
+        "TASKS['default']['QUEUES'] = []": "QUEUES must list",
+    }.items():
+        Path("settings.py").write_text(f"{settings}\n{change}\n")
+        assert expected in checked(), change
+
+
+def check_start_loads_live_values_and_survives_an_invalid_one():
+    limit, invalid = store.typed(int).live("limit", default=1), store.typed(int).live("invalid", default=1)
+    store.put("limit", b"5")
+    store.put("invalid", b"five")
+    with patch("trimaran_django.starting._LOADING_S", 60):
+        trimaran_django.start()
+    with patch("trimaran_client.blocking.followers._Copy", side_effect=AssertionError("it loads only now")):
+        assert limit.value == 5
+    with raises(ValueError, "not a decimal"):
+        _ = invalid.value
