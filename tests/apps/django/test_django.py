@@ -317,9 +317,11 @@ def test_jobs_run_after_start_and_after_their_commit(project):
     program = """
         import django, trimaran_django
         django.setup()
+        from django.core.management import call_command
         from django.db import transaction
         from jobs import *
 
+        call_command("migrate", verbosity=0)
         for value in (b"1", b"2"):
             with transaction.atomic():
                 first.enqueue_on_commit(value)
