@@ -5,11 +5,13 @@ This module is not called `tasks`, because Celery and others import a module of 
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from math import inf
 from typing import Any, Final
 
+from django.apps import apps
 from django.core.exceptions import ImproperlyConfigured
-from django.db import DEFAULT_DB_ALIAS
+from django.db import DEFAULT_DB_ALIAS, connections
 from django.utils import timezone
 
 from trimaran_client.blocking.adapters import call_through
@@ -17,9 +19,9 @@ from trimaran_client.blocking.queues import BlockingJob
 from trimaran_client.data.durations import whole_seconds
 from trimaran_client.queues.finding import FoundJob, read_job
 from trimaran_client.queues.job_keys import QueueKeys, is_job_id
+from trimaran_client.queues.work_queue import WorkQueueOptions
 from trimaran_django import outbox
-from trimaran_django.checks import require_app
-from trimaran_django.lazy import HasConsumers, Store, TaskConsumer
+from trimaran_django.lazy import HasConsumers, Store, TaskConsumer, warn_of_missing_app
 from trimaran_django.project import PROJECT
 from trimaran_django.task_api import BaseTaskBackend, TaskResultStatus, exceptions, normalize_json, signals
 from trimaran_django.task_attempts import Attempt, Results
@@ -46,26 +48,30 @@ class TaskBackend(BaseTaskBackend, HasConsumers):  # type: ignore[misc]
     def __init__(self, alias: str, params: dict[str, Any]) -> None:
         super().__init__(alias, params)
         try:
+            _check_names(params, ("BACKEND", "QUEUES", "OPTIONS"))
+            _check_names(self.options, (*_DEFAULTS, "prefix", *WorkQueueOptions.__annotations__))
+            if isinstance(params.get("QUEUES"), str) or not self.queues:
+                raise ValueError("QUEUES must list the queues, because no worker would find any other")
             self._configure(_DEFAULTS | {"prefix": f"tasks/{alias}/"} | self.options)
         except (TypeError, ValueError) as error:
             raise ImproperlyConfigured(f"settings.TASKS[{alias!r}] is invalid: {error}") from error
+        # `manage.py check` may import this package only with the URLs, which is too late for the package's own check.
+        if apps.apps_ready and not outbox.is_installed():
+            warn_of_missing_app()
 
     def _configure(self, options: dict[str, Any]) -> None:
-        if not self.queues:
-            raise ValueError("QUEUES must list the queues, because no worker would find any other")
         self._database = options.pop("database")
+        if self._database not in connections:
+            raise ValueError(f"database must be one of {list(connections)}, got {self._database!r}")
         self._prefix = options.pop("prefix")
         self._consumers = options.pop("consumers")
         ttl_s = whole_seconds(options.pop("result_ttl_s"))
         for name, number in (("consumers", self._consumers), ("result_ttl_s", ttl_s)):
             if not isinstance(number, int) or number < 1:
-                raise ValueError(f"{name} must be at least 1, got {number!r}")
+                raise ValueError(f"{name} must be a number, and at least 1, got {number!r}")
         self._work_queues = {name: Store().work_queue(self._prefix + name, **options) for name in sorted(self.queues)}
         attempts_max = options["attempts_max"] or inf
         self._results = Results(type(self), self.alias, self._prefix + ".results/", ttl_s, attempts_max)
-
-    def check(self, **_: object) -> list[Any]:
-        return require_app(f"A task of the backend {self.alias!r}")
 
     def consumers(self) -> list[TaskConsumer]:
         return [TaskConsumer(name, queue, self._run, self._consumers) for name, queue in self._work_queues.items()]
@@ -88,16 +94,15 @@ class TaskBackend(BaseTaskBackend, HasConsumers):  # type: ignore[misc]
         return result
 
     def get_result(self, result_id: str) -> Any:
-        """A task moves from the outbox to the store, so one that is in neither at first is looked for again."""
-        result = None
         if isinstance(result_id, str) and result_id.isascii() and is_job_id(result_id.encode()):
-            result = self._in_store(result_id) or self._in_outbox(result_id) or self._in_store(result_id)
-        if result is None:
-            raise exceptions.TaskResultDoesNotExist(result_id)
-        return result
+            # A task may move from the outbox to the store between the first two.
+            for look_up in (self._in_store, self._in_outbox, self._in_store):
+                if (result := look_up(result_id)) is not None:
+                    return result
+        raise exceptions.TaskResultDoesNotExist(result_id)
 
     def _in_outbox(self, result_id: str) -> Any:
-        row = outbox.find(self._database, result_id) if outbox.is_installed() else None
+        row = outbox.find(self._database, result_id)
         if row is None or row.queue not in [(self._prefix + name).encode() for name in self.queues]:
             return None
         return self._result(result_id, TaskResultStatus.READY, Call.decode(row.value), Progress())
@@ -120,9 +125,31 @@ class TaskBackend(BaseTaskBackend, HasConsumers):  # type: ignore[misc]
         status = TaskResultStatus.RUNNING if job.is_running else TaskResultStatus.READY
         if job.is_dead:
             status = TaskResultStatus.FAILED
-            if not progress.errors or progress.failed_attempt < job.attempts:  # no code was left to record it
+            if progress.started_at is None:  # the record has expired, and the queue has only the error's text
+                progress = progress.with_error("builtins.Exception", job.error or "")
+            elif not progress.errors or progress.failed_attempt < job.attempts:  # no code was left to record it
                 progress = progress.with_error("trimaran.recipes.JobLost", job.error or "")
         return self._result(result_id, status, Call.decode(job.value), progress)
 
     def _result(self, result_id: str, status: Any, call: Call, progress: Progress) -> Any:
-        return task_result(call.load_task(self.alias), result_id, status, call, progress)
+        try:
+            task = call.load_task(self.alias)
+        except ImportError:  # it was renamed, or only newer workers have it
+            task = self.task_class(
+                func=unknown_task,
+                priority=0,
+                backend=self.alias,
+                queue_name=call.queue_name,
+                run_after=None,
+            )
+        return task_result(task, result_id, status, call, progress)
+
+
+def unknown_task(*_args: object, **_kwargs: object) -> None:
+    """Stands for the function of a result whose task cannot be imported."""
+    raise ImportError("this result's task cannot be imported")
+
+
+def _check_names(given: Collection[str], known: Collection[str]) -> None:
+    for name in sorted(set(given) - set(known)):
+        raise ValueError(f"{name!r} is unknown; it may have {', '.join(sorted(set(known)))}")

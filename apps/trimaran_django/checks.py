@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import inspect
+import os
+from collections.abc import Mapping
 from typing import Any
 
 from django.core import checks
 from django.core.exceptions import ImproperlyConfigured
-from django.db import connections
 
 import trimaran
+from trimaran_client.data.durations import seconds
 from trimaran_django import outbox
 from trimaran_django.project import given_settings, names_a_store
 
@@ -18,6 +20,7 @@ def check_settings(**_: object) -> list[Any]:
     # Only now, because these load all settings.
     from trimaran_settings.build import complete
     from trimaran_settings.keywords import check_names
+    from trimaran_settings.plugin_options import checked_tables
 
     try:
         given = given_settings()
@@ -25,7 +28,9 @@ def check_settings(**_: object) -> list[Any]:
         of_the_node = {name: value for name, value in given.items() if name not in of_the_client}
         check_names(of_the_node, also=of_the_client)
         complete(of_the_node)
-    except (ImproperlyConfigured, TypeError, trimaran.ConfigError) as error:
+        checked_tables(given.get("plugin_options") or {})
+        _check_client_arguments(given)
+    except (ImproperlyConfigured, TypeError, ValueError, trimaran.ConfigError) as error:
         return [checks.Error(f"settings.TRIMARAN is invalid: {error}", id="trimaran.E001")]
     if not names_a_store(given):
         hint = 'Set it to {"location": BASE_DIR / "data"}, for example.'
@@ -35,15 +40,21 @@ def check_settings(**_: object) -> list[Any]:
     return []
 
 
+def _check_client_arguments(given: dict[str, Any]) -> None:
+    if not isinstance(given.get("location"), str | os.PathLike | None):
+        raise TypeError(f"location must be a path or a string, got {given['location']!r}")
+    if not isinstance(given.get("client_options"), Mapping | None):
+        raise TypeError(f"client_options must be a dict, got {given['client_options']!r}")
+    for name in ("timeout_s", "open_timeout_s"):
+        limit_s = seconds(given.get(name))
+        if limit_s is not None and not (isinstance(limit_s, int | float) and limit_s > 0):
+            raise ValueError(f"{name} must be a positive number of seconds, or None, got {limit_s!r}")
+
+
 def check_app(**_: object) -> list[Any]:
-    has_database = any(given["ENGINE"] != "django.db.backends.dummy" for given in connections.settings.values())
-    return require_app("A job of enqueue_on_commit") if has_database else []
-
-
-def require_app(what: str) -> list[Any]:
-    if outbox.is_installed():
+    if outbox.is_installed() or not outbox.real_databases():
         return []
-    text = f"{what} is lost if its process dies just after the commit."
+    text = "A job of enqueue_on_commit, or a task, is lost if its process dies just after the commit."
     return [checks.Warning(text, f"To prevent that, {outbox.INSTALL_STEP}.", id="trimaran.W002")]
 
 

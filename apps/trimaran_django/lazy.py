@@ -191,28 +191,33 @@ class WorkQueue(_Lazy, BlockingWorkQueue):
         """
         check_value(value)  # now, while the transaction can still roll back
         connection = transaction.get_connection(using)
+        # Unlike a lock, a job follows a TestCase's transaction too, which can capture its hook.
         if not (connection.in_atomic_block or is_in_transaction(connection)):
             return self.enqueue(value, delay_s=delay_s)
         source = source_of(self._inner)
         job_id = producer_of(source.client).new_id(seconds(delay_s))
         if outbox.is_installed():
-            _, name = unwrapped(source.client.backend, source.keys.all[:-1])
-            project_outbox().add(connection.alias, outbox.Row(job_id.decode(), name, value))
+            project_outbox().add(connection.alias, outbox.Row(job_id.decode(), self._full_name(), value))
         else:
-            _warn_of_missing_app()
+            warn_of_missing_app()
             enqueuing = partial(Enqueuing, source.client, source.keys, job_id, value, None)
             transaction.on_commit(lambda: complete_enqueuing(self._client, enqueuing()), using=using)
         return job_id.decode()
 
     def cancel(self, job_id: str, *, using: str | None = None) -> bool:
         """Like a work queue's `cancel`, also for a job that is still a row of the database `using`."""
-        if outbox.is_installed():
-            row = outbox.find(transaction.get_connection(using).alias, encode_key(job_id).decode())
-            source = source_of(self._inner)
-            _, name = unwrapped(source.client.backend, source.keys.all[:-1])
-            if row is not None and row.queue == name and project_outbox().withdraw(row):
-                return True
-        return super().cancel(job_id)
+        if super().cancel(job_id):
+            return True
+        row = outbox.find(transaction.get_connection(using).alias, encode_key(job_id).decode())
+        if row is not None and row.queue == self._full_name() and project_outbox().withdraw(row):
+            return True
+        return super().cancel(job_id)  # it may have been sent meanwhile
+
+    def _full_name(self) -> bytes:
+        """With the prefixes of its namespaces."""
+        source = source_of(self._inner)
+        _, name = unwrapped(source.client.backend, source.keys.all[:-1])
+        return name
 
 
 def project_outbox() -> outbox.Outbox:
@@ -220,7 +225,7 @@ def project_outbox() -> outbox.Outbox:
 
 
 @cache
-def _warn_of_missing_app() -> None:
+def warn_of_missing_app() -> None:
     LOG.warning("a job is lost if its process dies just after the commit: %s", outbox.INSTALL_STEP)
 
 

@@ -7,7 +7,8 @@ Only a row can commit together with the application's rows, so the job is first 
 3. and only then lets the mark expire.
 
 So the mark outlasts the row, and any number of senders can repeat these steps, as long as each has seen the row recently. The
-first sender is a hook after the commit. A thread of each started process, the *sweeper*, sends the rows that are left behind.
+first sender is a hook after the commit. In each started process, a thread for each database, the *sweeper*,
+sends the rows that are left behind.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from math import inf
 from typing import Any, Final, NamedTuple
 
 from django.apps import apps
-from django.db import OperationalError, ProgrammingError, connections, router, transaction
+from django.db import DEFAULT_DB_ALIAS, OperationalError, ProgrammingError, connections, router, transaction
 from django.db.models import F
 
 from trimaran.api.errors import ApiError, NoSpace
@@ -66,6 +67,18 @@ def is_installed() -> bool:
     return bool(apps.is_installed("trimaran_django"))
 
 
+def real_databases() -> list[str]:
+    """Django gives a project without any a dummy."""
+    return [alias for alias, given in connections.settings.items() if given["ENGINE"] != "django.db.backends.dummy"]
+
+
+def databases() -> list[str]:
+    """Those that may have the table."""
+    if not is_installed():
+        return []
+    return [alias for alias in real_databases() if router.allow_migrate_model(alias, _rows(alias).model)]
+
+
 def _rows(alias: str) -> Any:
     return apps.get_model("trimaran", "Outbox").objects.using(alias)
 
@@ -82,6 +95,8 @@ def _naming_the_migration(alias: str) -> Iterator[None]:
 
 def find(alias: str, job_id: str) -> Row | None:
     """The job's row, if it is committed or the caller's own, and is not yet deleted."""
+    if not is_installed() or alias not in real_databases():
+        return None
     with _naming_the_migration(alias):
         return next(iter(_read(_rows(alias).filter(id=job_id))), None)
 
@@ -99,12 +114,9 @@ class Outbox:
         self._hurried = store if is_strict else store.using(timeout_s=_HOOK_S)
         self._is_strict = is_strict
         self._skips_until = -inf
-        self._sweeper: dict[None, threading.Thread] = {}
+        self._sweepers: dict[str, threading.Thread] = {}
         #: The databases that are known to have the table.
         self._migrated: set[str] = set()
-        #: The problems that the last sweep has logged, and those of the current one.
-        self._logged: set[str] = set()
-        self._problems: set[str] = set()
 
     def add(self, alias: str, row: Row) -> None:
         """Call this inside the transaction."""
@@ -113,10 +125,12 @@ class Outbox:
         rows = _rows(alias)
         with _naming_the_migration(alias):
             rows.bulk_create([rows.model(**row._asdict())])  # unlike `save`, this sends no signal
-        if connections[alias].in_atomic_block:
-            transaction.on_commit(partial(self._send_committed, alias, row, SYSTEM.boot_time()), using=alias)
-        if not connections[alias].in_atomic_block or not connections[alias].commit_on_exit:
-            self.start_sweeper()  # Django runs no hook after a manual commit
+        connection = connections[alias]
+        # Django runs hooks only if `atomic` itself commits, and not after a manual commit.
+        if connection.in_atomic_block and connection.commit_on_exit:
+            transaction.on_commit(partial(self._send_committed, alias, row.id), using=alias)
+        else:
+            self.start_sweeper(alias)
 
     def _check_size(self, row: Row) -> None:
         """Raises the error with which the store would refuse the job for ever. This request writes nothing."""
@@ -124,15 +138,15 @@ class Outbox:
         try:
             self._hurried.txn(compare=[Key(padding).version < 0], success=[Put(row.mark, row.value)])
         except ApiError as error:
-            if not self._may_pass(error):
+            if self._is_refusal(error):
                 raise
 
-    def _may_pass(self, error: Exception) -> bool:
-        """Whether it would hit any other row too."""
+    def _is_refusal(self, error: Exception) -> bool:
+        """Whether the store has refused this job, and might accept another."""
         backend = inner_of(self._store).backend
         if not isinstance(error, ApiError):
-            return True
-        return is_outage(backend, error) or is_closed(backend, error) or isinstance(error, NoSpace)
+            return False
+        return not (is_outage(backend, error) or is_closed(backend, error) or isinstance(error, NoSpace))
 
     def withdraw(self, row: Row) -> bool:
         """Keep a row from becoming a job, by writing its mark. False if it has been sent."""
@@ -140,25 +154,25 @@ class Outbox:
 
     # -- sending
 
-    def _send_committed(self, alias: str, row: Row, added_at: float) -> None:
+    def _send_committed(self, alias: str, job_id: str) -> None:
         """Never raises: the transaction has committed, and Django would skip its other hooks."""
         if SYSTEM.monotonic() < self._skips_until:
+            self.start_sweeper(alias)
             return
         try:
-            seen_at = added_at
-            if SYSTEM.boot_time() - added_at > _SEEN_S / 2:  # a sweeper may have finished with it long ago
-                seen_at = SYSTEM.boot_time()
-                if find(alias, row.id) is None:
-                    return
-            if self._add_job(self._hurried, row, seen_at):
+            # A hook proves nothing. Django also runs it after a manual rollback to a savepoint, and after PostgreSQL has
+            # turned the commit of a failed transaction into a rollback.
+            seen_at = SYSTEM.boot_time()
+            row = find(alias, job_id)
+            if row is not None and self._add_job(self._hurried, row, seen_at):
                 self._forget(self._hurried, alias, [row])
         except Exception as error:
             if self._is_strict:
                 raise
-            LOG.warning("job %s may stay in the table %s for now, and is sent from there: %r", row.id, _TABLE, error)
-            if self._may_pass(error):
+            LOG.warning("job %s may stay in the table %s for now, and is sent from there: %r", job_id, _TABLE, error)
+            if not self._is_refusal(error):
                 self._skips_until = SYSTEM.monotonic() + _HOOK_S
-            self.start_sweeper()
+            self.start_sweeper(alias)
 
     def _add_job(self, store: BlockingClient, row: Row, seen_at: float) -> bool:
         """Returns False if the row was seen too long ago, as after a pause of the process."""
@@ -178,48 +192,53 @@ class Outbox:
 
         write_expiring(store, _MARK_S, expire_marks, len(sent))
 
-    # -- the sweeper
+    # -- the sweepers
 
-    def start_sweeper(self) -> None:
-        """It runs until the client closes."""
-        thread = threading.Thread(target=self._sweep_until_closed, name="trimaran outbox", daemon=True)
-        if not self._is_strict and self._sweeper.setdefault(None, thread) is thread:
+    def start_sweeper(self, alias: str) -> None:
+        """Each database has its own, so that one which hangs holds up no other. It runs until the client closes."""
+        if self._is_strict or alias in self._sweepers:
+            return
+        thread = threading.Thread(target=self._sweep_until_closed, args=(alias,), name="trimaran outbox", daemon=True)
+        if self._sweepers.setdefault(alias, thread) is thread:  # another thread may have been faster
             thread.start()
 
-    def _sweep_until_closed(self) -> None:
+    def _sweep_until_closed(self, alias: str) -> None:
+        connection = connections[alias]  # this thread's own
+        # It must not open Django's pool, which forked workers would then share. And its deletions must last.
+        options = {name: value for name, value in connection.settings_dict["OPTIONS"].items() if name != "pool"}
+        connection.settings_dict = connection.settings_dict | {"OPTIONS": options, "AUTOCOMMIT": True}
+        logged: set[str] = set()
         while not portal_of(self._store).is_closing:
-            self.sweep()
-            threading.Event().wait(SYSTEM.random.uniform(*SWEEP_S))
+            problems = self.sweep(alias)
+            if not portal_of(self._store).is_closing:
+                for problem in sorted(problems - logged):
+                    LOG.warning("%s", problem)
+            logged = problems
+            pause_s = SYSTEM.random.uniform(*SWEEP_S)
+            if alias != DEFAULT_DB_ALIAS and alias not in self._migrated and not problems:  # it may never get the table
+                pause_s *= 20
+            threading.Event().wait(pause_s)
 
-    def sweep(self) -> None:
-        """Send the rows of all databases, on connections of this thread, which it then closes."""
-        for alias, given in connections.settings.items():
-            if given["ENGINE"] == "django.db.backends.dummy":
-                continue
+    def sweep(self, alias: str) -> set[str]:
+        """Send the rows of a database, and close this thread's connection. Returns the problems."""
+        problems: set[str] = set()
+        try:
             try:
-                try:
-                    self._sweep(alias)
-                finally:
-                    connections[alias].close()
-            except Exception as error:
-                self._report(f"the outbox of the database {alias!r} is not being sent: {error!r}")
-        self._logged = self._problems
-        self._problems = set()
+                if self._has_table(alias):
+                    self._send_all(alias, problems)
+            finally:
+                connections[alias].close()
+        except Exception as error:
+            problems.add(f"the outbox of the database {alias!r} is not being sent: {error!r}")
+        return problems
 
-    def _report(self, problem: str) -> None:
-        if problem not in self._logged and not portal_of(self._store).is_closing:
-            LOG.warning("%s", problem)
-        self._problems.add(problem)
+    def _has_table(self, alias: str) -> bool:
+        if alias not in self._migrated and _TABLE in connections[alias].introspection.table_names():
+            self._migrated.add(alias)
+        return alias in self._migrated
 
-    def _sweep(self, alias: str) -> None:
+    def _send_all(self, alias: str, problems: set[str]) -> None:
         rows = _rows(alias)
-        if not router.allow_migrate_model(alias, rows.model):
-            return
-        connection = connections[alias]
-        connection.set_autocommit(True)  # whatever its settings are, the deletions must last
-        if alias not in self._migrated and _TABLE not in connection.introspection.table_names():
-            return
-        self._migrated.add(alias)
         store = self._store.using(timeout_s=_SWEEPER_S)
         after = ""
         while ids := list(rows.filter(id__gt=after).order_by("id").values_list("id", flat=True)[:_PAGE_ROWS]):
@@ -227,18 +246,17 @@ class Outbox:
             page = rows.filter(id__in=ids).order_by("id")
             seen_at = SYSTEM.boot_time()
             page.update(retries=F("retries") + 1)  # this fails on a replica, whose rows may have been sent long ago
-            sent = [row for row in _read(page) if self._add_unless_refused(store, row, seen_at)]
+            sent = []
+            for row in _read(page):
+                try:
+                    if self._add_job(store, row, seen_at):
+                        sent.append(row)
+                except ApiError as error:
+                    if not self._is_refusal(error):
+                        raise
+                    problems.add(f"the store refuses job {row.id}, which stays in the table {_TABLE}: {error}")
             if sent:
                 self._forget(store, alias, sent)
-
-    def _add_unless_refused(self, store: BlockingClient, row: Row, seen_at: float) -> bool:
-        try:
-            return self._add_job(store, row, seen_at)
-        except ApiError as error:
-            if self._may_pass(error):
-                raise
-            self._report(f"the store refuses job {row.id}, which stays in the table {_TABLE}: {error}")
-            return False
 
 
 _OUTBOXES: Final[dict[Process, tuple[BlockingClient, Outbox]]] = {}

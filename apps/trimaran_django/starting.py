@@ -45,14 +45,16 @@ def start(queues: Collection[str] | None = None) -> None:
     PROJECT.started_in = Process.current
     PROJECT.queues = None if queues is None else frozenset(queues)
     request_started.connect(_warn_if_forked)
-    for job in {each.identify(): each for each in list(PROJECT.jobs.values()) if PROJECT.runs(each.queue)}.values():
+    chosen = [each for each in list(PROJECT.jobs.values()) if PROJECT.runs(each.queue)]
+    latest = {each.identify(): each for each in chosen}
+    for job in latest.values():
         job.start()
     for consumer in task_consumers():
         if PROJECT.runs(consumer.name):
             for _ in range(consumer.number):
                 consumer.start()
-    if outbox.is_installed():
-        project_outbox().start_sweeper()
+    for alias in outbox.databases():
+        project_outbox().start_sweeper(alias)
     if live_values := list(PROJECT.live_values):
         loading = threading.Thread(target=_load, args=(client, live_values), name="trimaran live values", daemon=True)
         loading.start()

@@ -92,10 +92,18 @@ class Attempt:
         except (TypeError, ValueError, RecursionError, ApiError) as error:
             if isinstance(error, ApiError) and not _is_refused_value(error):
                 raise
-            self._acknowledge(finished.failed(error))
+            self._acknowledge_failure(finished.failed(error))
             self._signal(signals.task_finished, TaskResultStatus.FAILED)
         else:
             self._signal(signals.task_finished, TaskResultStatus.SUCCESSFUL)
+
+    def _acknowledge_failure(self, final: Progress) -> None:
+        try:
+            self._acknowledge(final)
+        except ApiError as error:
+            if not _is_refused_value(error):
+                raise
+            self._acknowledge(final._replace(call=self._call._replace(args=[], kwargs={})))  # they alone are too large
 
     def _record(self) -> None:
         """Only while it has the job, so that it cannot replace the result of a later attempt."""

@@ -48,7 +48,7 @@ class Call(NamedTuple):
         task = import_string(self.task)
         if not isinstance(task, Task):
             raise ImportError(f"{self.task} is not a task: decorate its function with @task")  # noqa: TRY004
-        return task.using(backend=alias, queue_name=self.queue_name, run_after=_time(self.run_after))
+        return task.using(backend=alias, priority=0, queue_name=self.queue_name, run_after=_time(self.run_after))
 
 
 class Progress(NamedTuple):

@@ -25,7 +25,7 @@ from trimaran_client.life.closed import ClientClosed
 from trimaran_client.locks.claim import claim_of
 from trimaran_client.locks.deadline import WAIT_RULE, WaitRule
 from trimaran_client.locks.inner_claim import KEY_DELETED, InnerClaim
-from trimaran_client.locks.mutex import InnerMutex, LockLost
+from trimaran_client.locks.mutex import InnerMutex, LockLost, Mutex, inner_mutex
 from trimaran_client.locks.session import inner_session
 from trimaran_client.process.django_transactions import Transactions, open_transactions
 from trimaran_client.process.log_relay import LOG
@@ -52,8 +52,10 @@ class _Kept:
         self.value = value
         #: None for a session, and after the program's own `release`.
         self.claim = claim_of(value)
-        self.is_entered = True
-        self.transactions = 0
+        #: The `with` blocks that are in it. Only those of a read lock can be several.
+        self.blocks: set[Block] = set()
+        #: The identities of those that keep it.
+        self.transactions: set[object] = set()
 
     def confirm(self, patience_s: float) -> None:
         if self.claim is None:
@@ -61,11 +63,13 @@ class _Kept:
         try:
             call_in(self._portal, _confirm, self.claim, patience_s)
         except ClientClosed as error:
-            raise LockLost(f"{self.claim.what} is lost: its client was closed") from error
+            raise LockLost(
+                f"{self.claim.what} is lost: its client was closed before the commit. Open that outside the transaction"
+            ) from error
 
-    def let_go(self, *, waits: bool) -> None:
-        self.transactions -= 1
-        if self.transactions or self.is_entered:
+    def let_go(self, transactions: object, *, waits: bool) -> None:
+        self.transactions.discard(transactions)
+        if self.transactions or self.blocks:
             return
         if not waits:
             self.block.abandon()
@@ -74,9 +78,6 @@ class _Kept:
             self.block.leave((None, None, None))
         except ApiError as error:  # an error would make the program believe that its commit has failed
             LOG.warning("a lock was not released in order at the end of its transaction: %s", error)
-        except BaseException:
-            self.block.abandon()
-            raise
 
 
 async def _confirm(claim: InnerClaim, patience_s: float) -> None:
@@ -137,7 +138,8 @@ class _BlockInTransaction(Block):
         self._mutex = mutex
         #: How many statements each had run before the block.
         self._statements = {each: each.statements for each in transactions}
-        self._lends_claim = False
+        #: The mutex that has borrowed a kept claim for this block, and the claim that it had before.
+        self._borrower: tuple[InnerMutex, InnerClaim | None] | None = None
 
     def enter(self) -> Any:
         kept = self._reusable()
@@ -145,37 +147,42 @@ class _BlockInTransaction(Block):
             with limiting_waits(self._own_read_keys()):
                 self._block = self._make()
             self._kept = _Kept(self._portal, self._block, self._block.enter())
+            self._kept.blocks.add(self)
             return self._kept.value
         assert kept.claim is not None
         kept.claim.check()
         self._kept = kept
-        kept.is_entered = True
-        if self._mutex is not None and self._mutex.claim is None:
-            self._lends_claim = True
-            self._mutex.claim = kept.claim
+        kept.blocks.add(self)
+        if isinstance(kept.value, Mutex):
+            mutex = self._mutex or inner_mutex(kept.value)
+            self._borrower = mutex, mutex.claim
+            mutex.claim = kept.claim
+            mutex.is_borrowing = True
         return kept.value
 
-    def _idle(self, kind: str | int | None) -> list[_Kept]:
-        """The locks of this name and kind that are kept, and whose blocks have ended."""
+    def _kept_as(self, kind: str | int | None) -> list[_Kept]:
+        """The locks of this name and kind that are kept."""
         if self._holding is None:
             return []
         name = self._holding._replace(kind=kind)
         kept = [each for transaction in self._statements for each in transaction.kept_as(name)]
-        return [each for each in kept if each.claim is not None and not each.is_entered]
+        return [each for each in kept if each.claim is not None]
 
     def _reusable(self) -> _Kept | None:
         if self._holding is None:
             return None
-        candidates = self._idle(self._holding.kind)
+        kept = self._kept_as(self._holding.kind)
         if self._holding.kind == "read":
-            candidates += self._idle("write")
+            candidates = kept + self._kept_as("write")
+        else:
+            candidates = [each for each in kept if not each.blocks]
         return next(iter(candidates), None)
 
     def _own_read_keys(self) -> frozenset[bytes]:
         """A write lock must not wait for the transaction's own read locks, which stay until it ends."""
         if self._holding is None or self._holding.kind != "write":
             return frozenset()
-        return frozenset(each.claim.key for each in self._idle("read") if each.claim is not None)
+        return frozenset(each.claim.key for each in self._kept_as("read") if each.claim and not each.blocks)
 
     def leave(self, body: Body) -> bool:
         kept = self._kept
@@ -186,10 +193,11 @@ class _BlockInTransaction(Block):
         for transaction, statements in self._statements.items():
             self._keep_if_needed(kept, transaction, statements)
         self._step_out(kept)
-        if not kept.transactions:
+        if not (kept.transactions or kept.blocks):
             return kept.block.leave(body)
-        if kept.claim is not None and body[0] is None and not kept.claim.is_loss_known:
-            kept.claim.check()
+        has_raised = body[0] is not None
+        if kept.claim is not None and not (has_raised or kept.claim.is_loss_known):
+            kept.claim.check()  # as the end of any lock's block does
         return False
 
     def _keep_if_needed(self, kept: _Kept, transaction: Transactions, statements: int) -> None:
@@ -201,20 +209,23 @@ class _BlockInTransaction(Block):
         else:
             is_needed = transaction.has_run_since(statements)
             names = [self._holding, kept.claim.session]
-        if is_needed and transaction.keep(kept, names):
-            kept.transactions += 1
+        if is_needed:
+            transaction.keep(kept, names)
+            kept.transactions.add(transaction.identity)
 
     def _step_out(self, kept: _Kept) -> None:
-        kept.is_entered = False
-        if self._lends_claim and self._mutex is not None:
-            self._mutex.claim = None
+        kept.blocks.discard(self)
+        if self._borrower is not None:
+            mutex, earlier = self._borrower
+            mutex.claim = earlier
+            mutex.is_borrowing = False
 
     def abandon(self, _guard: object = None) -> None:
         self.is_abandoned = True
         block = self._block
         if self._kept is not None:
             self._step_out(self._kept)
-            if self._kept.transactions:  # their end releases it
+            if self._kept.transactions or self._kept.blocks:  # their end releases it
                 return
             block = self._kept.block
         if block is not None:

@@ -65,6 +65,8 @@ class InnerMutex:
         self.limit = limit
         #: From its acquisition until its release.
         self.claim: InnerClaim | None = None
+        #: Whether a transaction keeps that claim for an earlier block (../blocking/kept.py), so a release must leave it.
+        self.is_borrowing = False
 
     @property
     def what(self) -> str:
@@ -188,6 +190,9 @@ class Mutex(Named, Holder):
         as lost, and can be acquired again; the session keeps trying to delete its key.
         """
         claim = self._held()
+        if self._inner.is_borrowing:
+            self._inner.forget(claim)
+            return
         claim.warn_if_lost()
         try:
             await claim.leave()

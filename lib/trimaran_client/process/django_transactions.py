@@ -18,6 +18,8 @@ from trimaran_client.process.system import SYSTEM
 
 #: How long a commit waits for the store to confirm its locks. After that, the clock decides, as it does for a lease.
 _CONFIRMING_S: Final = 1.0
+#: After this long, the remaining locks are released in the background, so that an outage holds up a request only once.
+_RELEASING_S: Final = 2.0
 
 
 class Dependent(Protocol):
@@ -27,7 +29,9 @@ class Dependent(Protocol):
         """Raises if the transaction must not commit."""
         ...
 
-    def let_go(self, *, waits: bool) -> None: ...
+    def let_go(self, transactions: object, *, waits: bool) -> None:
+        """The transaction with this `identity` has ended. Can be repeated."""
+        ...
 
 
 def is_in_transaction(connection: Any) -> bool:
@@ -60,6 +64,8 @@ class Transactions:
 
     def __init__(self, connection: Any) -> None:
         self._connection = connection
+        #: Stands for it, without keeping the connection alive.
+        self.identity = object()
         #: How many it has run, and how many it had run when the last transaction ended.
         self.statements = 0
         self._ended_at = 0
@@ -73,20 +79,16 @@ class Transactions:
         connection.rollback = partial(self._rollback, connection.rollback)
         connection.close = partial(self._close, connection.close)
         # A thread may end in the middle of a transaction.
-        weakref.finalize(connection, _drop, self._kept).atexit = False
+        weakref.finalize(connection, _drop, self._kept, self.identity).atexit = False
 
     def has_run_since(self, statements: int) -> bool:
         """Whether the open transaction has a statement after that many."""
         return self.statements > max(statements, self._ended_at) and is_in_transaction(self._connection)
 
-    def keep(self, dependent: Dependent, names: Iterable[Hashable]) -> bool:
-        """Returns False if it does so already."""
-        if dependent in self._kept:
-            return False
+    def keep(self, dependent: Dependent, names: Iterable[Hashable]) -> None:
         self._kept[dependent] = None
         for name in names:
             self._by_name.setdefault(name, {})[dependent] = None
-        return True
 
     def kept_as(self, name: Hashable) -> list[Any]:
         return list(self._by_name.get(name, ()))
@@ -136,18 +138,18 @@ class Transactions:
             raise
 
     def _end(self) -> None:
-        self._ended_at = self.statements
-        self._by_name.clear()
-        ending = list(self._kept)
         try:
-            for each in ending:
+            self._ended_at = self.statements
+            self._by_name.clear()
+            ends_at = SYSTEM.monotonic() + _RELEASING_S
+            for each in list(self._kept):
+                each.let_go(self.identity, waits=SYSTEM.monotonic() < ends_at)
                 del self._kept[each]
-                each.let_go(waits=True)
         finally:  # after an interruption
-            _drop(self._kept)
+            _drop(self._kept, self.identity)
 
 
-def _drop(kept: dict[Dependent, None]) -> None:
+def _drop(kept: dict[Dependent, None], identity: object) -> None:
     for each in list(kept):
+        each.let_go(identity, waits=False)
         del kept[each]
-        each.let_go(waits=False)

@@ -41,5 +41,7 @@ class Command(BaseCommand):  # type: ignore[misc]
                 with suppress(KeyboardInterrupt):
                     while not (sigterm.was_caught or portal.is_closing):
                         threading.Event().wait(_SIGNAL_POLL_S)
+                self.stdout.write("Stopping: the current jobs get their queue's stop_timeout_s.")
+                self.stdout.flush()
             finally:
                 stop()

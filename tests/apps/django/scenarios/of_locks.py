@@ -1,15 +1,18 @@
 """A lock whose block has run SQL in a transaction lasts until that ends."""
 
 import gc
+import math
 import threading
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
+from unittest.mock import Mock, patch
 
 from django.db import DatabaseError, connection, connections, transaction
 from rig import add, held, raises, sql, together, total, until
 
 from trimaran import recipes
 from trimaran_client.blocking import kept
+from trimaran_client.process import django_transactions
 from trimaran_django import store
 
 
@@ -154,18 +157,57 @@ def check_transaction_does_not_wait_for_itself():
                 add()
         assert held() == 2
     with transaction.atomic():
+        with rw("write"):
+            total()
+        with rw("read"), rw("read"):
+            total()
+    with transaction.atomic():
         for _ in range(3):
             with store.semaphore("locks/a", 2), store.semaphore("locks/a", 2):
                 add()
     assert (total(), held()) == (11, 0)
 
 
-def check_one_lock_for_each_of_many_rows():
+def check_release_in_a_later_block_leaves_the_lock_of_an_earlier_one():
+    with store.session() as session:
+        own = session.lock("locks/a")
+        for hold in (HOLDS["lock"], HOLDS["session's lock"], lambda: own):
+            with transaction.atomic():
+                with hold():
+                    add()
+                with hold() as value:
+                    value.release()
+                    assert not value.acquired
+                assert held() == 1
+            assert held() == 0
+
+
+def check_interrupted_release_is_completed():
+    with raises(KeyboardInterrupt, ""), ExitStack() as patches, transaction.atomic():
+        for name in "ab":
+            with store.lock(f"locks/{name}"):
+                add()
+        patches.enter_context(
+            patch("trimaran_client.blocking.blocks.EnteredBlock.leave", side_effect=KeyboardInterrupt)
+        )
+    until(lambda: not held())
+
+
+def add_under_many_locks():
     with transaction.atomic():
-        for number in range(200):
+        for number in range(100):
             with store.lock(f"locks/{number}"):
                 add()
-    assert (total(), held()) == (200, 0)
+
+
+def check_one_lock_for_each_of_many_rows():
+    django_transactions._RELEASING_S = math.inf
+    add_under_many_locks()
+    assert (total(), held()) == (100, 0)
+    django_transactions._RELEASING_S = 0  # all are released in the background
+    add_under_many_locks()
+    until(lambda: not held())
+    assert total() == 200
 
 
 def check_wait_in_a_transaction_has_a_limit_unless_it_has_its_own():
@@ -191,10 +233,11 @@ def check_opposite_orders_end_on_postgresql():
             with store.lock(second):
                 total()
 
-    kept.WAIT_S = 0.5, 5
+    limits_s = iter([60, 60, 0.5, 60])  # for the two first locks, and then for the two second ones
+    kept.SYSTEM = Mock(**{"random.uniform": lambda *_: next(limits_s)})
     barrier = threading.Barrier(2)
     errors = together(partial(work, "locks/a", "locks/b"), partial(work, "locks/b", "locks/a"))
-    assert ({type(each) for each in errors} - {type(None)}, held()) == ({TimeoutError}, 0)
+    assert ({type(each) for each in errors}, held()) == ({TimeoutError, type(None)}, 0)
 
 
 def check_broken_connection_releases_its_locks_on_postgresql():

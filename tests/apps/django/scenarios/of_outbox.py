@@ -1,18 +1,18 @@
 """A job of `enqueue_on_commit` exists if and only if its transaction has committed."""
 
+import socket
 import subprocess
 from contextlib import suppress
 from pathlib import Path
 from unittest.mock import patch
 
-from django.db import DatabaseError, transaction
+from django.db import DatabaseError, connections, transaction
 from django.db.models.signals import post_delete, post_save
 from rig import manage, process, raises, sql, together, until
 
 import trimaran_django
 from trimaran import errors
 from trimaran.recipes import QueueEmpty
-from trimaran_client.process.system import SYSTEM
 from trimaran_django import outbox, store
 from trimaran_django.lazy import project_outbox
 
@@ -33,7 +33,7 @@ def finish_all():
 
 
 def sweep():
-    assert together(project_outbox().sweep) == [None]
+    return project_outbox().sweep("default")
 
 
 def let_time_pass():
@@ -61,6 +61,9 @@ def check_only_a_committed_job_is_added_and_nothing_is_left():
         with suppress(KeyError), transaction.atomic():
             orders.enqueue_on_commit(b"in a savepoint")
             raise KeyError
+        savepoint = transaction.savepoint()
+        orders.enqueue_on_commit(b"in a manual savepoint")
+        transaction.savepoint_rollback(savepoint)
         job_id = orders.enqueue_on_commit(b"committed")
         assert orders.count() == 0
     outside = orders.enqueue_on_commit(b"outside")
@@ -69,11 +72,31 @@ def check_only_a_committed_job_is_added_and_nothing_is_left():
     assert not store.get_prefix("")
 
 
+def check_commit_of_a_failed_transaction_adds_no_job_on_postgresql():
+    with transaction.atomic():
+        orders.enqueue_on_commit(b"")
+        with suppress(DatabaseError):
+            sql("SELECT 1 / 0")
+    assert (finish_all(), rows()) == ([], 0)
+
+
+def check_sweeper_opens_no_pool_and_waits_for_no_other_database_on_postgresql():
+    ids = left_behind()
+    connections.close_all()
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        databases = connections.settings
+        connections.settings = {"silent": databases["default"] | {"PORT": silent.getsockname()[1]}} | databases
+        databases["default"]["OPTIONS"]["pool"] = "would raise"
+        trimaran_django.start([])
+        until(orders.count)
+    assert finish_all() == ids
+
+
 def check_started_process_sends_a_backlog_once_beside_other_senders():
     ids = left_behind(100)
     assert orders.count() == 0
     trimaran_django.start([])
-    together(project_outbox().sweep, project_outbox().sweep)
+    assert together(sweep, sweep) == [None, None]
     until(lambda: not rows())
     assert finish_all() == ids
 
@@ -100,7 +123,6 @@ def check_hook_that_runs_long_after_a_sweep_adds_nothing():
         sweep()
         finished.extend(finish_all())
         let_time_pass()
-        SYSTEM.boot_time = lambda now=SYSTEM.boot_time: now() + 1000
 
     finished = []
     with transaction.atomic():
@@ -134,8 +156,7 @@ def check_large_job_is_refused_before_the_commit_and_a_refused_row_blocks_no_oth
     with patch.object(outbox, "_LARGE_BYTES", 10**9):
         left_behind(20, bytes(250_000))
     ids = left_behind(1, bytes(150_000))
-    sweep()
-    assert (finish_all(), rows()) == (ids, 20)
+    assert (len(sweep()), finish_all(), rows()) == (20, ids, 20)
 
 
 def check_job_can_be_cancelled_while_it_is_a_row():
@@ -161,14 +182,20 @@ def check_missing_table_or_app_names_the_step():
     sql("DROP TABLE trimaran_outbox")
     with raises(DatabaseError, "manage.py migrate"), transaction.atomic():
         orders.enqueue_on_commit(b"")
-    settings = Path("settings.py").read_text()
+    settings = Path("settings.py").read_text() + "ROOT_URLCONF = 'urls'"
+    Path("urls.py").write_text("import of_tasks\nurlpatterns = []")
     for change, expected in {
         "INSTALLED_APPS.pop(0)": 'add "trimaran_django" to INSTALLED_APPS',
+        "INSTALLED_APPS[0] = 'rig'": "trimaran.W002",
         "TRIMARAN['locaton'] = 'data'": "Did you mean",
         "TRIMARAN['backup_interval'] = 'soon'": "Invalid value for backup_interval",
+        "TRIMARAN['timeout_s'] = '30s'": "timeout_s must be",
+        "TRIMARAN['plugin_options'] = {'x': 1}": "trimaran.E001",
         "TRIMARAN = 'data'": "must be a dict",
         "TRIMARAN = {}": "names no store",
-        "TASKS['default']['OPTIONS'] = {'retries': 1}": "retries",
+        "TASKS['default']['OPTIONS'] = {'retries': 1}": "'retries' is unknown; it may have attempts_max",
+        "TASKS['default']['OPTION'] = {}": "'OPTION' is unknown",
+        "TASKS['default']['OPTIONS'] = {'database': 'defualt'}": "database must be one of",
         "TASKS['default']['QUEUES'] = []": "QUEUES must list",
     }.items():
         Path("settings.py").write_text(f"{settings}\n{change}\n")

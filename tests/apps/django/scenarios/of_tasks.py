@@ -55,6 +55,12 @@ def ends(way):
     return {"object": object(), "large": "x" * 300_000}[way]
 
 
+@tasks.task
+def large(text):
+    store.increment("runs")
+    return text
+
+
 @tasks.task(takes_context=True)
 def waits(context):
     if store.increment("deliveries") < 3:
@@ -138,11 +144,21 @@ def check_failed_task_is_retried_and_can_be_requeued():
     assert (finished(always).status, always.attempts) == (Status.FAILED, 2)
     assert [each.exception_class for each in always.errors] == [KeyError] * 2
     assert "KeyError: 2" in always.errors[1].traceback
+    store.delete_prefix("tasks/default/.results/")  # as after result_ttl_s
+    always.refresh()
+    assert [(each.exception_class, each.traceback) for each in always.errors] == [(Exception, "KeyError: 2")]
     trimaran_django.stop()
     trimaran_django.start([])
     assert store.work_queue("tasks/default/default").requeue(always.id)
     always.refresh()
     assert (always.status, always.finished_at) == (Status.READY, None)
+
+
+def check_task_that_was_renamed_fails_and_still_has_a_result():
+    result = echo.enqueue()
+    del globals()["echo"]
+    trimaran_django.start()
+    assert (finished(result).status, result.errors[0].exception_class) == (Status.FAILED, ImportError)
 
 
 def check_result_that_cannot_be_stored_fails_its_task_without_another_run():
@@ -151,6 +167,12 @@ def check_result_that_cannot_be_stored_fails_its_task_without_another_run():
     assert [(each.status, len(each.errors)) for each in results] == [(Status.FAILED, 1)] * 2
     assert store.get("runs").value == b"2"
     assert finished(ends.enqueue("exits")).errors[0].exception_class is SystemExit
+
+
+def check_task_with_the_largest_arguments_runs_once():
+    result = large.enqueue("x" * 199_200)
+    trimaran_django.start()
+    assert (finished(result).status, store.get("runs").value) == (Status.FAILED, b"1")
 
 
 def check_deferred_task_keeps_its_attempt_and_a_running_one_says_so():
