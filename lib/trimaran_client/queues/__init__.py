@@ -9,8 +9,8 @@ job_keys.py        where a work queue keeps its jobs
 enqueuing.py       adds a job exactly once
 front.py           reads the first jobs of a queue
 stats.py           counts its jobs
-finding.py         finds a job by its ID
 stored_job.py      the writes that finish or move a job
+finding.py         finds a job by its ID
 inner_job.py       a job that a consumer holds, and how its delivery ends
 job.py             what programs see of it
 delivery.py        waits for the next job, and claims it
