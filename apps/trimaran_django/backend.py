@@ -18,6 +18,7 @@ from trimaran_client.blocking.adapters import call_through
 from trimaran_client.blocking.queues import BlockingJob
 from trimaran_client.data.durations import whole_seconds
 from trimaran_client.queues.finding import FoundJob, read_job
+from trimaran_client.queues.inner_job import ABANDONED
 from trimaran_client.queues.job_keys import QueueKeys, is_job_id
 from trimaran_client.queues.work_queue import WorkQueueOptions
 from trimaran_django import outbox
@@ -56,7 +57,7 @@ class TaskBackend(BaseTaskBackend, HasConsumers):  # type: ignore[misc]
         except (TypeError, ValueError) as error:
             raise ImproperlyConfigured(f"settings.TASKS[{alias!r}] is invalid: {error}") from error
         # `manage.py check` may import this package only with the URLs, which is too late for the package's own check.
-        if apps.apps_ready and not outbox.is_installed():
+        if apps.apps_ready and outbox.real_databases() and not outbox.is_installed():
             warn_of_missing_app()
 
     def _configure(self, options: dict[str, Any]) -> None:
@@ -125,7 +126,8 @@ class TaskBackend(BaseTaskBackend, HasConsumers):  # type: ignore[misc]
         status = TaskResultStatus.RUNNING if job.is_running else TaskResultStatus.READY
         if job.is_dead:
             status = TaskResultStatus.FAILED
-            if progress.started_at is None:  # the record has expired, and the queue has only the error's text
+            # If the record has expired, the queue still has the error's text.
+            if progress.started_at is None and job.error != ABANDONED:
                 progress = progress.with_error("builtins.Exception", job.error or "")
             elif not progress.errors or progress.failed_attempt < job.attempts:  # no code was left to record it
                 progress = progress.with_error("trimaran.recipes.JobLost", job.error or "")

@@ -126,8 +126,8 @@ class Outbox:
         with _naming_the_migration(alias):
             rows.bulk_create([rows.model(**row._asdict())])  # unlike `save`, this sends no signal
         connection = connections[alias]
-        # Django runs hooks only if `atomic` itself commits, and not after a manual commit.
-        if connection.in_atomic_block and connection.commit_on_exit:
+        # Django runs hooks only if `atomic` itself commits, and not after a manual commit. A test captures them.
+        if connection.in_atomic_block and (connection.commit_on_exit or self._is_strict):
             transaction.on_commit(partial(self._send_committed, alias, row.id), using=alias)
         else:
             self.start_sweeper(alias)

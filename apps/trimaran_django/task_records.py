@@ -86,6 +86,7 @@ class Progress(NamedTuple):
         time = now()
         return self._replace(
             worker_ids=(*self.after(attempt - 1).worker_ids, worker_id),
+            failed_attempt=min(self.failed_attempt, attempt - 1),  # a requeued task counts from 1 again
             started_at=self.started_at or time,
             last_attempted_at=time,
             finished_at=None,

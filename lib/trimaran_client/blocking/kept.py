@@ -11,7 +11,7 @@ Invariant: a transaction does not commit once a lock that it has kept is known t
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Hashable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Any, NamedTuple
 
@@ -25,6 +25,7 @@ from trimaran_client.life.closed import ClientClosed
 from trimaran_client.locks.claim import claim_of
 from trimaran_client.locks.deadline import WAIT_RULE, WaitRule
 from trimaran_client.locks.inner_claim import KEY_DELETED, InnerClaim
+from trimaran_client.locks.inner_session import InnerSession
 from trimaran_client.locks.mutex import InnerMutex, LockLost, Mutex, inner_mutex
 from trimaran_client.locks.session import inner_session
 from trimaran_client.process.django_transactions import Transactions, open_transactions
@@ -43,6 +44,12 @@ class Holding(NamedTuple):
     kind: str | int | None
 
 
+class _SessionName(NamedTuple):
+    """Under this, a transaction keeps a session's own block. Its locks are under the session itself."""
+
+    session: InnerSession
+
+
 class _Kept:
     """An entered block, which ends once neither the program nor a transaction needs it."""
 
@@ -57,6 +64,10 @@ class _Kept:
         #: The identities of those that keep it.
         self.transactions: set[object] = set()
 
+    def keep_in(self, transaction: Transactions, names: list[Hashable]) -> None:
+        transaction.keep(self, names)
+        self.transactions.add(transaction.identity)
+
     def confirm(self, patience_s: float) -> None:
         if self.claim is None:
             return
@@ -69,9 +80,14 @@ class _Kept:
 
     def let_go(self, transactions: object, *, waits: bool) -> None:
         self.transactions.discard(transactions)
+        self.end_if_unused(waits=waits)
+
+    def end_if_unused(self, *, waits: bool) -> None:
         if self.transactions or self.blocks:
             return
         if not waits:
+            if self.claim is not None:
+                self.claim.ignore_loss()  # its session may close first
             self.block.abandon()
             return
         try:
@@ -123,6 +139,8 @@ def following_transactions(
 class _BlockInTransaction(Block):
     _block: EnteredBlock[Any] | None = None
     _kept: _Kept | None = None
+    #: The kept session of a lock that it has borrowed.
+    _session: _Kept | None = None
 
     def __init__(
         self,
@@ -153,19 +171,24 @@ class _BlockInTransaction(Block):
         kept.claim.check()
         self._kept = kept
         kept.blocks.add(self)
+        self._session = next(iter(self._kept_under(_SessionName(kept.claim.session))), None)
+        if self._session is not None:
+            self._session.blocks.add(self)
         if isinstance(kept.value, Mutex):
             mutex = self._mutex or inner_mutex(kept.value)
             self._borrower = mutex, mutex.claim
             mutex.claim = kept.claim
-            mutex.is_borrowing = True
+            mutex.borrowed = kept.claim
         return kept.value
+
+    def _kept_under(self, name: Hashable) -> list[_Kept]:
+        return [each for transaction in self._statements for each in transaction.kept_as(name)]
 
     def _kept_as(self, kind: str | int | None) -> list[_Kept]:
         """The locks of this name and kind that are kept."""
         if self._holding is None:
             return []
-        name = self._holding._replace(kind=kind)
-        kept = [each for transaction in self._statements for each in transaction.kept_as(name)]
+        kept = self._kept_under(self._holding._replace(kind=kind))
         return [each for each in kept if each.claim is not None]
 
     def _reusable(self) -> _Kept | None:
@@ -185,13 +208,23 @@ class _BlockInTransaction(Block):
         return frozenset(each.claim.key for each in self._kept_as("read") if each.claim and not each.blocks)
 
     def leave(self, body: Body) -> bool:
+        try:
+            return self._leave(body)
+        finally:
+            self._leave_session(waits=True)
+
+    def _leave(self, body: Body) -> bool:
         kept = self._kept
         assert kept is not None
         claim = kept.claim
         if claim is not None and claim.is_leaving:
             kept.claim = None
-        for transaction, statements in self._statements.items():
-            self._keep_if_needed(kept, transaction, statements)
+        if self._holding is None:
+            self._keep_session(kept)
+        else:
+            self._keep_lock(kept)
+        if self._session is not None:
+            self._keep_session(self._session)
         self._step_out(kept)
         if not (kept.transactions or kept.blocks):
             return kept.block.leave(body)
@@ -200,28 +233,35 @@ class _BlockInTransaction(Block):
             kept.claim.check()  # as the end of any lock's block does
         return False
 
-    def _keep_if_needed(self, kept: _Kept, transaction: Transactions, statements: int) -> None:
-        names: list[object] = []
-        if self._holding is None:
-            is_needed = bool(transaction.kept_as(inner_session(kept.value)))
-        elif kept.claim is None:
-            is_needed = False
-        else:
-            is_needed = transaction.has_run_since(statements)
-            names = [self._holding, kept.claim.session]
-        if is_needed:
-            transaction.keep(kept, names)
-            kept.transactions.add(transaction.identity)
+    def _keep_lock(self, kept: _Kept) -> None:
+        for transaction, statements in self._statements.items():
+            if kept.claim is not None and transaction.has_run_since(statements):
+                kept.keep_in(transaction, [self._holding, kept.claim.session])
+
+    def _keep_session(self, kept: _Kept) -> None:
+        session = inner_session(kept.value)
+        for transaction in self._statements:
+            if transaction.kept_as(session):
+                kept.keep_in(transaction, [_SessionName(session)])
+
+    def _leave_session(self, *, waits: bool) -> None:
+        if self._session is not None:
+            self._session.blocks.discard(self)
+            self._session.end_if_unused(waits=waits)
 
     def _step_out(self, kept: _Kept) -> None:
         kept.blocks.discard(self)
         if self._borrower is not None:
             mutex, earlier = self._borrower
             mutex.claim = earlier
-            mutex.is_borrowing = False
+            mutex.borrowed = None
 
     def abandon(self, _guard: object = None) -> None:
         self.is_abandoned = True
+        self._abandon_block()
+        self._leave_session(waits=False)
+
+    def _abandon_block(self) -> None:
         block = self._block
         if self._kept is not None:
             self._step_out(self._kept)

@@ -141,6 +141,10 @@ class InnerClaim:
     def is_loss_known(self) -> bool:
         return self._loss.was_seen or self._session_loss.was_seen
 
+    def ignore_loss(self) -> None:
+        """Its use has ended, so a loss before its release is neither raised nor logged."""
+        self._loss.was_seen = True
+
     def warn_if_lost(self, error: BaseException | None = None) -> None:
         """Log a loss that is not raised: at a release, or while `error` ends the claim's block."""
         if isinstance(error, LeaseLost | Outlasted):  # it reports the loss itself

@@ -65,8 +65,8 @@ class InnerMutex:
         self.limit = limit
         #: From its acquisition until its release.
         self.claim: InnerClaim | None = None
-        #: Whether a transaction keeps that claim for an earlier block (../blocking/kept.py), so a release must leave it.
-        self.is_borrowing = False
+        #: A claim that a transaction keeps for an earlier block (../blocking/kept.py). A release must leave its key.
+        self.borrowed: InnerClaim | None = None
 
     @property
     def what(self) -> str:
@@ -85,6 +85,13 @@ class InnerMutex:
                 request.apply(result)
             await claim.wait_or_leave(request.prefix, ends_at, limit=self.limit or 1)
             self.claim = claim
+
+    def take_borrowed(self) -> bool:
+        if self.borrowed is None:
+            return False
+        self.borrowed.check()
+        self.claim = self.borrowed
+        return True
 
     async def end_block(self, error: BaseException | None) -> None:
         claim = self.claim
@@ -149,6 +156,8 @@ class Mutex(Named, Holder):
         before it returns, unless the server is slow.
         """
         self._check_not_held()
+        if self._inner.take_borrowed():
+            return
         await self._inner.acquire(self._inner.new_request(), seconds(timeout_s))
         undo_if_missed(self.release)
 
@@ -163,6 +172,8 @@ class Mutex(Named, Holder):
         """
         self._check_not_held()
         inner = self._inner
+        if inner.take_borrowed():
+            return True
         if inner.limit:
             return await self._try_in_line()
         prefix = inner.name + b"/"
@@ -190,7 +201,7 @@ class Mutex(Named, Holder):
         as lost, and can be acquired again; the session keeps trying to delete its key.
         """
         claim = self._held()
-        if self._inner.is_borrowing:
+        if claim is self._inner.borrowed:
             self._inner.forget(claim)
             return
         claim.warn_if_lost()

@@ -30,7 +30,7 @@ from trimaran_client.queues.job_keys import DONE, Failure, QueueKeys, RetryPolic
 from trimaran_client.queues.stored_job import Notes, StoredJob, attempts_of, touching, uncounting
 
 _WHY_LEASES_END: Final = "was paused, was cut off, or held the GIL for longer than ttl_s"
-_ABANDONED: Final = f"its process died, {_WHY_LEASES_END}; or its error could not be stored"
+ABANDONED: Final = f"its process died, {_WHY_LEASES_END}; or its error could not be stored"
 
 
 class JobLost(ApiError):
@@ -138,7 +138,7 @@ class InnerJob(InnerClaim):
 
         This claim then does not count. The first time, the job is due at once, because most workers die for other reasons.
         """
-        failure = Failure(self.attempt - 1, _ABANDONED, self._notes.abandonments + 1)
+        failure = Failure(self.attempt - 1, ABANDONED, self._notes.abandonments + 1)
         is_dead = self.attempt > self._policy.attempts_max
         delay_s = 0.0
         if failure.abandonments > 1:

@@ -13,6 +13,7 @@ from rig import add, held, raises, sql, together, total, until
 from trimaran import recipes
 from trimaran_client.blocking import kept
 from trimaran_client.process import django_transactions
+from trimaran_client.process.log_relay import LOG
 from trimaran_django import store
 
 
@@ -178,8 +179,38 @@ def check_release_in_a_later_block_leaves_the_lock_of_an_earlier_one():
                 with hold() as value:
                     value.release()
                     assert not value.acquired
+                with hold() as value:
+                    value.release()
+                    value.acquire(timeout_s=0)
+                    value.release()
+                    assert value.try_acquire()
                 assert held() == 1
             assert held() == 0
+
+
+def check_lock_of_an_earlier_block_outlasts_the_transaction_that_has_kept_it():
+    for hold in HOLDS.values():
+        with transaction.atomic():
+            with hold():
+                add()
+            with hold():
+                sql("SELECT 1", "other")
+        assert held() == 1
+        with hold() as value:
+            transaction.commit("other")
+            value.check()
+            assert held() == 1
+        assert held() == 0
+
+
+def check_release_in_the_background_is_no_loss():
+    django_transactions._RELEASING_S = 0
+    with patch.object(LOG, "warning") as warning:
+        for hold in [*HOLDS.values()] * 5:
+            with transaction.atomic(), hold():
+                add()
+            until(lambda: not held())
+    warning.assert_not_called()
 
 
 def check_interrupted_release_is_completed():

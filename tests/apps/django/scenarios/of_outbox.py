@@ -8,6 +8,7 @@ from unittest.mock import patch
 
 from django.db import DatabaseError, connections, transaction
 from django.db.models.signals import post_delete, post_save
+from django.test import TestCase
 from rig import manage, process, raises, sql, together, until
 
 import trimaran_django
@@ -147,6 +148,14 @@ def check_manual_commit_adds_its_job():
     transaction.set_autocommit(True)
     until(lambda: not rows())
     assert finish_all() == [job_id]
+
+
+def check_test_case_captures_the_hook_also_without_autocommit():
+    assert manage("migrate", "--database=other", "-v0").wait() == 0
+    sender = outbox.Outbox(project_outbox()._store, is_strict=True)
+    with transaction.atomic("other"), TestCase.captureOnCommitCallbacks(using="other", execute=True):
+        sender.add("other", outbox.Row(orders.enqueue(b""), b"mail", b""))
+    assert store.work_queue("mail").stats().ready == 1
 
 
 def check_large_job_is_refused_before_the_commit_and_a_refused_row_blocks_no_other():

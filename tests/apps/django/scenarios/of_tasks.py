@@ -47,10 +47,10 @@ def fails(context, times):
 
 @tasks.task
 def ends(way):
-    store.increment("runs")
-    if way == "dies":
+    runs = store.increment("runs")
+    if way == "dies" or ("dies after two runs" in way and runs > 2):
         os.kill(os.getpid(), signal.SIGKILL)
-    if way == "exits":
+    if way.startswith("exits"):
         sys.exit()
     return {"object": object(), "large": "x" * 300_000}[way]
 
@@ -195,6 +195,22 @@ def check_task_that_kills_its_workers_is_a_failed_result():
         worker.terminate()
     assert (worker.wait(), result.status, result.attempts) == (0, Status.FAILED, 2)
     assert (result.errors[-1].exception_class, "died" in result.errors[-1].traceback) == (recipes.JobLost, True)
+    store.delete_prefix("tasks/default/.results/")  # as after result_ttl_s
+    result.refresh()
+    assert [each.exception_class for each in result.errors] == [recipes.JobLost]
+
+
+def check_requeued_task_that_dies_does_not_report_its_old_error():
+    result = ends.enqueue("exits, and dies after two runs")
+    trimaran_django.start()
+    assert finished(result).errors[-1].exception_class is SystemExit
+    trimaran_django.stop()
+    trimaran_django.start([])
+    assert store.work_queue("tasks/default/default").requeue(result.id)
+    assert [manage("trimaran_worker").wait() for _ in range(2)] == [-9, -9]
+    trimaran_django.stop()
+    trimaran_django.start()
+    assert finished(result).errors[-1].exception_class is recipes.JobLost
 
 
 def check_command_runs_the_chosen_queues_and_stops_gracefully():
