@@ -44,7 +44,7 @@ def example(kind):
 def test_every_error_survives_pickling():
     for package in PACKAGES:
         for module in pkgutil.walk_packages(import_module(package).__path__, f"{package}."):
-            if not module.name.endswith("__main__"):
+            if not module.name.endswith(("__main__", "trimaran_django.models")):  # a model needs a project's settings
                 import_module(module.name)
     kinds = [kind for kind in subclasses(BaseException) if kind.__module__.startswith("trimaran")]
     assert len(kinds) > 100
