@@ -194,7 +194,8 @@ class _GuardedExit:
 class BlockManager(Generic[B]):
     """A context manager for threads. Subclasses say which block it enters, and what `__enter__` returns."""
 
-    _block: Block | None = None
+    #: Several, if a lock is released in its block, and then entered again.
+    _blocks: tuple[Block, ...] = ()
 
     def _new_block(self) -> Block:
         raise NotImplementedError
@@ -203,12 +204,12 @@ class BlockManager(Generic[B]):
         raise NotImplementedError
 
     def _keep(self, block: Block) -> None:
-        self._block = block
+        self._blocks += (block,)
 
     def _take_kept(self) -> Block:
-        block = self._block
-        self._block = None
-        assert block is not None, "exited without being entered"
+        assert self._blocks, "exited without being entered"
+        block = self._blocks[-1]
+        self._blocks = self._blocks[:-1]
         return block
 
     def __enter__(self) -> B:

@@ -97,6 +97,9 @@ class InnerMutex:
         claim = self.claim
         if claim is None:  # released in the block
             return
+        if claim is self.borrowed:
+            self.forget(claim)
+            return
         try:
             await claim.end_block(error)
         finally:

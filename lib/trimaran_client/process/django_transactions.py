@@ -86,6 +86,7 @@ class Transactions:
         return self.statements > max(statements, self._ended_at) and is_in_transaction(self._connection)
 
     def keep(self, dependent: Dependent, names: Iterable[Hashable]) -> None:
+        self._kept.pop(dependent, None)  # move it to the end
         self._kept[dependent] = None
         for name in names:
             self._by_name.setdefault(name, {})[dependent] = None

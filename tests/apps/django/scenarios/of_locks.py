@@ -184,6 +184,11 @@ def check_release_in_a_later_block_leaves_the_lock_of_an_earlier_one():
                     value.acquire(timeout_s=0)
                     value.release()
                     assert value.try_acquire()
+                    value.release()
+                    with value:
+                        pass
+                    with value:
+                        add()
                 assert held() == 1
             assert held() == 0
 
@@ -201,6 +206,19 @@ def check_lock_of_an_earlier_block_outlasts_the_transaction_that_has_kept_it():
             value.check()
             assert held() == 1
         assert held() == 0
+
+
+def check_session_closes_after_all_of_its_borrowed_locks():
+    with patch.object(LOG, "warning") as warning:
+        with transaction.atomic():
+            with store.session() as session, session.lock("locks/a"), session.lock("locks/b"):
+                add()
+            for name in "ab":
+                with store.lock(f"locks/{name}"):
+                    sql("SELECT 1", "other")
+        assert held() == 2
+        transaction.commit("other")
+    assert (held(), warning.call_count) == (0, 0)
 
 
 def check_release_in_the_background_is_no_loss():

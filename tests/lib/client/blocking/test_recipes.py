@@ -60,6 +60,16 @@ def test_lock_is_held_by_one_thread_at_a_time(threads_end: BlockingEnd) -> None:
     assert client.get_prefix(name).count == 0
 
 
+def test_lock_that_is_released_in_its_block_can_be_entered_there_again(threads_end: BlockingEnd) -> None:
+    client, name = threads_end.client, threads_end.key("lock")
+    with client.session() as session:
+        with session.lock(name) as lock:
+            lock.release()
+            with lock:
+                assert client.get_prefix(name).count == 1
+        assert client.get_prefix(name).count == 0
+
+
 def test_session_locks_are_acquired_and_released(threads_end: BlockingEnd) -> None:
     client, name = threads_end.client, threads_end.key("lock")
     with client.session(ttl_s=20) as session, client.session(ttl_s=20) as other:
