@@ -5,24 +5,26 @@ when all have entered.
 
 Invariant: rounds do not mix. No client enters before all clients of the last round have left, and no leaving client
 waits for a client of the next round. Go's clients do both.
+Only the client that completes the count reads all keys.
 Source: etcd client/v3/experimental/recipes/double_barrier.go.
 """
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import timedelta
 from types import TracebackType
+from typing import cast
 
 from trimaran.api.errors import ApiError, Compacted, TooManyOps
 from trimaran_client.data.durations import seconds
 from trimaran_client.data.kinds import check_async
 from trimaran_client.data.named import Named
-from trimaran_client.data.requests import Delete, Get, Key, KeyLike, Put, Txn, encode_key, prefix_bounds
-from trimaran_client.data.values import KeyValue, RangePage, TxnResult
+from trimaran_client.data.requests import Delete, Get, Key, KeyLike, Put, Txn, encode_key, fresh, prefix_bounds
+from trimaran_client.data.values import RangePage, TxnResult
 from trimaran_client.life.detached import undo_if_missed
 from trimaran_client.locks.claim_request import enter_unique_and_read
-from trimaran_client.locks.deadline import waiting_for
+from trimaran_client.locks.deadline import first_of, waiting_for
 from trimaran_client.locks.inner_claim import InnerClaim
 from trimaran_client.locks.session import BaseSession, inner_session
 from trimaran_client.locks.waiting import read_again, until_deleted, until_put
@@ -84,10 +86,11 @@ class DoubleBarrier(Named):
         undo_if_missed(self.leave)
 
     async def _enter(self, ends_at: float) -> None:
-        if self._is_full(await self._read_state(), coming=1):
+        read = self._state_read()
+        if self._is_full(_state_of(await self.session.client.backend.txn(read)), coming=1):
             raise self._full()
         session = inner_session(self.session)
-        claim, created = await enter_unique_and_read(session, self._waiters, PlaceLost, self._what, self._reads())
+        claim, created = await enter_unique_and_read(session, self._waiters, PlaceLost, self._what, (read,))
         try:
             with claim.cancel_on_loss():
                 self._round = await self._gather(claim, created, ends_at)
@@ -101,30 +104,35 @@ class DoubleBarrier(Named):
         # Read at the revision of this key, so that a client that gives up later does not let one too many in.
         # Prefer what the creating transaction read, because that revision may be compacted by now.
         # The client that completes the count reports it, if all counted clients are still there.
-        seen = _state_of(created) if created else await self._state_at_entry(claim)
+        seen = _state_of(cast(TxnResult, created.results[-1])) if created else await self._state_at_entry(claim)
         if self._is_full(seen):
             raise self._full()
-        if len(seen.waiters) == self.count and (result := await self._report_ready(claim, seen)):
+        if seen.entered == self.count and (result := await self._report_ready(claim)):
             return result.revision
         return await until_put(self.session.client, self._ready, claim.create_revision, ends_at)
 
     async def _state_at_entry(self, claim: InnerClaim) -> _State:
         """Read the barrier as of the claim's creation; if that is compacted, what is left of that state now."""
         revision = claim.create_revision
+        client = self.session.client
+        reads = Get(self._ready), self._entered_by(revision)
         try:
-            return await self._read_state(revision)
+            result = await client.txn(success=[replace(each, revision=revision) for each in reads])
         except Compacted:
-            now = await self._read_state()
-        earlier = tuple(kv for kv in now.waiters if kv.create_revision <= revision)
-        return _State(now.ready if now.ready < revision else 0, earlier)
+            result = await client.txn(success=reads)
+        ready, earlier = cast(tuple[RangePage, RangePage], result.results)
+        ready_at = ready.kvs[0].mod_revision if ready else 0
+        return _State(len(earlier), any(kv.create_revision < ready_at < revision for kv in earlier))
 
-    async def _report_ready(self, claim: InnerClaim, seen: _State) -> TxnResult | None:
-        all_there = [Key(kv.key).create_revision == kv.create_revision for kv in seen.waiters]
+    async def _report_ready(self, claim: InnerClaim) -> TxnResult | None:
+        """None if a client has given up since this one entered."""
+        waiters = await self.session.client.request(fresh(self._entered_by(claim.create_revision)))
+        if len(waiters) < self.count:
+            return None
+        all_there = [Key(kv.key).create_revision == kv.create_revision for kv in waiters]
         try:
             return await self.session.client.txn(compare=all_there, success=[Put(self._ready)])
-        except TooManyOps:  # a client that gives up after the next read counts as having entered and left
-            if (await self._read_state()).waiters[: self.count] != seen.waiters:
-                return None
+        except TooManyOps:  # a client that has given up since that read counts as having entered and left
             return await self.session.client.txn(compare=[claim.held], success=[Put(self._ready)])
 
     async def leave(self) -> None:
@@ -150,35 +158,36 @@ class DoubleBarrier(Named):
         Each deletion therefore wakes one client, and the last one wakes all.
         """
         client = self.session.client
-        start, end = prefix_bounds(self._waiters)
         # Only clients of this round, because the next round may already be starting.
-        request = Get(start, end, sort_by="create_revision", max_create_revision=self._round)
+        request = replace(self._entered_by(self._round), limit=1)
         page = await client.request(request)
         while page:
-            first, last = page.kvs[0], page.kvs[-1]
+            first = page.kvs[0]
             if first.key != claim.key:
                 if not claim.left:
                     await claim.leave()
                 await until_deleted(client, first, page.revision)
-            elif len(page) > 1:
-                await until_deleted(client, last, page.revision)
+            elif page.more:
+                page = await read_again(client, replace(request, order="descend"))
+                if page and page.kvs[0].key != claim.key:  # otherwise the others have left meanwhile
+                    await until_deleted(client, page.kvs[0], page.revision)
             else:
                 await client.txn(compare=[claim.held], success=[Delete(self._ready), Delete(claim.key)])
                 await claim.leave()
             page = await read_again(client, request)
 
-    async def _read_state(self, revision: int = 0) -> _State:
-        """Read the barrier at `revision`, or now."""
-        return _state_of(await self.session.client.txn(success=self._reads(revision)))
+    def _entered_by(self, revision: int) -> Get:
+        """The keys of the clients that had entered by then, oldest first."""
+        return Get(*prefix_bounds(self._waiters), sort_by="create_revision", max_create_revision=revision)
 
-    def _reads(self, revision: int = 0) -> tuple[Get, Get]:
-        start, end = prefix_bounds(self._waiters)
-        waiters = Get(start, end, sort_by="create_revision", revision=revision)
-        return Get(self._ready, revision=revision), waiters
+    def _state_read(self) -> Txn:
+        """Finding the oldest key makes the server visit all, so it is read only after a complete round."""
+        count = Get(*prefix_bounds(self._waiters), count_only=True)
+        return Txn((Key(self._ready).exists,), (count, Get(self._ready), first_of(self._waiters)), (count,))
 
     def _is_full(self, seen: _State, *, coming: int = 0) -> bool:
         """Whether `coming` more clients would be too many, or clients of a complete round have not left yet."""
-        return len(seen.waiters) + coming > self.count or any(kv.create_revision < seen.ready for kv in seen.waiters)
+        return seen.entered + coming > self.count or seen.is_leaving
 
     def _full(self) -> BarrierFull:
         return BarrierFull(f"the barrier is full: wait until all {self.count} clients have left, then enter it")
@@ -186,14 +195,16 @@ class DoubleBarrier(Named):
 
 @dataclass(frozen=True, slots=True)
 class _State:
-    """The barrier's keys. `ready` is the revision at which a round was complete, 0 if none is."""
+    """How many clients have a key, and whether one of them belongs to a complete round."""
 
-    ready: int
-    waiters: tuple[KeyValue, ...]
+    entered: int
+    is_leaving: bool
 
 
 def _state_of(result: TxnResult) -> _State:
-    ready, entered = result.results[-2:]
-    assert isinstance(ready, RangePage)
-    assert isinstance(entered, RangePage)
-    return _State(ready.kvs[0].mod_revision if ready.kvs else 0, entered.kvs)
+    """From the result of `_state_read`."""
+    waiters, *others = cast(tuple[RangePage, ...], result.results)
+    if not result.succeeded:
+        return _State(waiters.count, is_leaving=False)
+    ready, oldest = others
+    return _State(waiters.count, any(kv.create_revision < ready.kvs[0].mod_revision for kv in oldest))

@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from trimaran import errors, recipes
-from trimaran_client import JSON, Client
+from trimaran_client import JSON, Client, Put
 from trimaran_client.calls.backend import View
 from trimaran_client.life.closing import life_of
 from trimaran_testing.sim.plan_types import Features
@@ -421,7 +421,7 @@ def test_double_barrier_is_entered_although_its_late_response_names_a_compacted_
             has_stalled = False
 
             async def txn(self, request):
-                if request.compare and not self.has_stalled:
+                if isinstance(request.success[0], Put) and not self.has_stalled:
                     self.has_stalled = True
                     await stall(route, 6)
                 return await self.inner.txn(request)

@@ -10,9 +10,10 @@ import pytest
 
 from tests.lib.client.ends import End
 from tests.lib.client.recipes.several import clients, keys, until_keys
-from trimaran_client import Client, Compare, Op, Put, Txn, TxnResult
+from trimaran_client import Client, Compare, Op, Put, RangePage, Txn, TxnResult
 from trimaran_client.calls.backend import View
 from trimaran_client.client import Session
+from trimaran_client.recipes import LeasingClient
 from trimaran_client.recipes.barrier import Barrier, BarrierHeld
 from trimaran_client.recipes.double_barrier import BarrierFull, DoubleBarrier, PlaceLost
 
@@ -306,6 +307,49 @@ async def test_double_barrier_admits_more_clients_than_a_transaction_has_operati
             await client.txn(success=[Put(end.key(f"b/waiters/{half}{n}"), b"", session.lease_id) for n in range(65)])
         await DoubleBarrier(session, end.key("b"), 131).enter()
         assert await client.get(end.key("b/ready"))
+
+
+@pytest.mark.parametrize("is_left_ready", [False, True])
+async def test_entry_into_a_double_barrier_does_not_read_the_other_keys(end: End, is_left_ready: bool) -> None:
+    received = []
+
+    def note(result):
+        if isinstance(result, TxnResult):
+            for each in result.results:
+                note(each)
+        elif isinstance(result, RangePage):
+            received.extend(result.kvs)
+        return result
+
+    class Noting(View):
+        async def txn(self, request: Txn) -> TxnResult:
+            return note(await self.inner.txn(request))
+
+    async with clients(end, 1) as [client], Client(Noting(client.backend)).session() as session:
+        if is_left_ready:
+            await client.put(end.key("d/ready"), b"")
+        await client.txn(success=[Put(end.key(f"d/waiters/{n}"), b"", session.lease_id) for n in range(50)])
+        with pytest.raises(TimeoutError):
+            await DoubleBarrier(session, end.key("d"), 100).enter(timeout_s=0)
+    assert len({kv.key for kv in received}) == (2 if is_left_ready else 0)
+
+
+async def test_double_barrier_works_through_a_namespace_and_a_leasing_client(end: End) -> None:
+    async def take_part(session: Session) -> None:
+        async with DoubleBarrier(session, "d", 2):
+            pass
+
+    async with (
+        clients(end, 1) as [client],
+        LeasingClient(client.namespace(end.key("n/")), "leases/") as leasing,
+        leasing.session() as session,
+    ):
+        await leasing.put("d/ready", b"")
+        for _ in range(2):
+            async with anyio.create_task_group() as tasks:
+                tasks.start_soon(take_part, session)
+                tasks.start_soon(take_part, session)
+            assert await keys(client, end.key("n/d/")) == []
 
 
 async def test_double_barrier_survives_compaction_while_entering(end: End) -> None:
