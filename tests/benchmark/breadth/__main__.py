@@ -3,7 +3,7 @@
 import re
 import tempfile
 from pathlib import Path
-from statistics import geometric_mean, median
+from statistics import median
 from typing import NamedTuple
 
 import click
@@ -15,17 +15,24 @@ from tests.benchmark.breadth.sides import Cost, Row, Side
 ROWS = [commands.JOIN, *requests.ROWS, *commands.ROWS, *clients.ROWS, *requests.LOADS, *requests.LAST_ROWS]
 
 
+def rounded(speed):
+    """A third digit would be noise."""
+    if speed < 1:
+        return f"{speed:.2f}"
+    return f"{speed:.1f}" if speed < 10 else f"{float(f'{speed:.2g}'):.0f}"
+
+
 class Result(NamedTuple):
     theirs: Cost
     ours: Cost
 
     @property
     def speed(self):
-        return self.theirs.cpu_s / self.ours.cpu_s
+        return self.theirs.wall_s / self.ours.wall_s
 
     def __str__(self):
         shown = [f"{1000 * each.cpu_s:,.0f}" if each.cpu_s >= 0.1 else f"{1000 * each.cpu_s:.2g}" for each in self]
-        return f"{self.speed:.2f} ({self.theirs.wall_s / self.ours.wall_s:.2f}) | {' / '.join(shown)}"
+        return f"{rounded(self.speed)} ({rounded(self.theirs.cpu_s / self.ours.cpu_s)}) | {' / '.join(shown)}"
 
 
 def compare(row: Row, sides, rounds):
@@ -57,10 +64,20 @@ def table(results, sizes):
     for row, found in sorted(results.items(), key=lambda item: min(each.speed for each in item[1])):
         cells = [*map(str, found), *["|"] * (len(sizes) - len(found))]
         yield f"| {row.operation} | {row.interface} | {' | '.join(cells)} |"
-    for at, size in enumerate(sizes):
-        if speeds := [found[at].speed for found in results.values() if len(found) > at]:
+
+
+def summary(results, sizes):
+    """Medians, because a few rows are hundreds of times faster, and would lift a mean."""
+    yield f"| interface | {' | '.join(f'median speed, {size:,} keys | slower rows' for size in sizes)} |"
+    yield "|---|" + "---|---|" * len(sizes)
+    for interface in sorted({row.interface for row in results}, key=str.lower):
+        its_results = [found for row, found in results.items() if row.interface == interface]
+        cells = []
+        for at in range(len(sizes)):
+            speeds = [found[at].speed for found in its_results if len(found) > at]
             slower = sum(each < 1 for each in speeds)
-            yield f"\nWith {size:,} keys, the geometric mean is {geometric_mean(speeds):.2f}; {slower} of {len(speeds)} are slower."
+            cells.append(f"{rounded(median(speeds))} | {slower} of {len(speeds)}" if speeds else "|")
+        yield f"| {interface} | {' | '.join(cells)} |"
 
 
 @click.command()
@@ -73,12 +90,12 @@ def table(results, sizes):
 def main(tools, sizes, rounds, seed, only, parent):
     """Compare trimaran with the etcd, etcdctl and etcdutl in the folder TOOLS.
 
-    A speed is the baseline's CPU time divided by trimaran's. The same for wall time is in parentheses.
+    A speed is the baseline's wall time divided by trimaran's. The same for CPU time is in parentheses.
     """
     rows = [row for row in ROWS if re.search(only, f"{row.operation}, {row.interface}")]
     with tempfile.TemporaryDirectory(dir=parent) as folder:
         results = measure(rows, Path(folder).absolute(), tools, sizes, rounds, seed)
-    click.echo("\n".join(table(results, sizes)))
+    click.echo("\n".join([*summary(results, sizes), "", *table(results, sizes)]))
 
 
 if __name__ == "__main__":
