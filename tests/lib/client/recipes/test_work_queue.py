@@ -26,7 +26,7 @@ async def test_jobs_arrive_in_order_and_leave_nothing_behind(end):
                 (ids[1], b"1", 1),
             ]
             await first.release()
-            with pytest.raises(NotOpen, match="already been acknowledged or released"):
+            with pytest.raises(NotOpen, match="already been acknowledged, released or deferred"):
                 await first.ack()
         for expected in ((b"0", 2), (b"2", 1)):
             async with queue.take() as job:

@@ -14,7 +14,7 @@ import pytest
 from tests.servers import ETCD, Server, etcd, require_tool, running, trimaran
 
 #: They have many dependencies, which nothing else here needs.
-CLIENTS = ("etcd3gw>=2.4", "tooz>=7", "patroni[etcd3]>=4", "psycopg[binary]")
+CLIENTS = ("etcd3gw>=2.4", "tooz>=7", "patroni[etcd3]>=5", "psycopg[binary]")
 INSTALLED_WITHIN_S = 240.0
 SCRIPT_WITHIN_S = 120.0
 HERE = Path(__file__).parent

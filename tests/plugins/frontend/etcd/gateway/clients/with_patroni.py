@@ -99,12 +99,12 @@ def watching() -> None:
 
 
 def failover() -> None:
-    assert two.manual_failover("", "two")
+    assert two.manual_failover("", "two", site=None)
     failover = eventually(two, lambda cluster: cluster.failover is not None).failover
     assert failover is not None
     assert failover.candidate == "two"
     assert two.attempt_to_acquire_leader()
-    assert two.manual_failover("", "", version=failover.version)
+    assert two.manual_failover("", "", site=None, version=failover.version)
     eventually(one, lambda cluster: cluster.leader is not None and cluster.leader.name == "two")
 
 
