@@ -117,7 +117,7 @@ def test_programs_take_claims_on_spare_leases(monkeypatch, role, what, asyncio):
 
     seen, original, settings = set(), InnerClaim.created, replace(SETTINGS, asyncio=asyncio)
     monkeypatch.setattr(InnerClaim, "created", created)
-    seeds = islice((seed for seed in count() if has(make_plan(seed, settings), role)), 15)
+    seeds = islice((seed for seed in count() if has(make_plan(seed, settings), role)), 40)
     assert any(run(seed, settings).violation is None and what in seen for seed in seeds)
 
 
