@@ -7,6 +7,7 @@ the store whenever a tool inspects a module, and would hide a `with` statement f
 from __future__ import annotations
 
 import inspect
+from abc import ABC, abstractmethod
 from collections.abc import Callable
 from datetime import timedelta
 from functools import cache, partial, wraps
@@ -241,11 +242,11 @@ class TaskConsumer(NamedTuple):
         self.queue._real().consume(self.function)
 
 
-class HasConsumers:
+class HasConsumers(ABC):
     """Marks the task backend, whose module can be imported only where `django.tasks` or its backport exists."""
 
-    def consumers(self) -> list[TaskConsumer]:
-        raise NotImplementedError
+    @abstractmethod
+    def consumers(self) -> list[TaskConsumer]: ...
 
 
 def task_consumers() -> list[TaskConsumer]:

@@ -16,6 +16,6 @@ class Outbox(models.Model):  # type: ignore[misc]
     retries = models.PositiveIntegerField(default=0)
 
     class Meta:
-        """Nobody edits it in the admin."""
+        """The table is internal, so it needs no permissions for the admin site."""
 
         default_permissions = ()

@@ -207,10 +207,11 @@ class BlockManager(Generic[B]):
         self._blocks += (block,)
 
     def _take_kept(self) -> Block:
-        assert self._blocks, "exited without being entered"
-        block = self._blocks[-1]
-        self._blocks = self._blocks[:-1]
-        return block
+        # An inner block that was interrupted just before its `__exit__` is still listed.
+        blocks = tuple(each for each in self._blocks if not each.is_abandoned)
+        assert blocks, "exited without being entered"
+        self._blocks = blocks[:-1]
+        return blocks[-1]
 
     def __enter__(self) -> B:
         bound = _statement.bound

@@ -50,6 +50,14 @@ class _SessionName(NamedTuple):
     session: InnerSession
 
 
+class _Borrower(NamedTuple):
+    """A mutex that has borrowed a kept claim for one block, with what it had before."""
+
+    mutex: InnerMutex
+    claim: InnerClaim | None
+    borrowed: InnerClaim | None
+
+
 class _Kept:
     """An entered block, which ends once neither the program nor a transaction needs it."""
 
@@ -64,6 +72,13 @@ class _Kept:
         #: The identities of those that keep it.
         self.transactions: set[object] = set()
 
+    def follow_release(self) -> None:
+        """If the program has released the lock in its block, take the claim with which it holds the lock again, if any."""
+        if self.claim is None or not self.claim.is_leaving:
+            return
+        claim = claim_of(self.value)
+        self.claim = None if claim is None or claim.is_leaving else claim
+
     def keep_in(self, transaction: Transactions, names: list[Hashable]) -> None:
         transaction.keep(self, names)
         self.transactions.add(transaction.identity)
@@ -75,7 +90,8 @@ class _Kept:
             call_in(self._portal, _confirm, self.claim, patience_s)
         except ClientClosed as error:
             raise LockLost(
-                f"{self.claim.what} is lost: its client was closed before the commit. Open that outside the transaction"
+                f"{self.claim.what} is lost: before the commit, it was released after its block, or its client was closed. "
+                "Open the client outside the transaction"
             ) from error
 
     def let_go(self, transactions: object, *, waits: bool) -> None:
@@ -98,7 +114,7 @@ class _Kept:
 
 async def _confirm(claim: InnerClaim, patience_s: float) -> None:
     """Ask the store too, because the watch of the claim's key may lag."""
-    if claim.is_leaving:  # the client is closing
+    if claim.is_leaving:  # the client is closing, or the program has released it after its block
         raise ClientClosed
     claim.check()
     with anyio.move_on_after(patience_s), suppress(ApiError):
@@ -156,8 +172,7 @@ class _BlockInTransaction(Block):
         self._mutex = mutex
         #: How many statements each had run before the block.
         self._statements = {each: each.statements for each in transactions}
-        #: The mutex that has borrowed a kept claim for this block, and the claim that it had before.
-        self._borrower: tuple[InnerMutex, InnerClaim | None] | None = None
+        self._borrower: _Borrower | None = None
 
     def enter(self) -> Any:
         kept = self._reusable()
@@ -176,7 +191,7 @@ class _BlockInTransaction(Block):
             self._session.blocks.add(self)
         if isinstance(kept.value, Mutex):
             mutex = self._mutex or inner_mutex(kept.value)
-            self._borrower = mutex, mutex.claim
+            self._borrower = _Borrower(mutex, mutex.claim, mutex.borrowed)
             mutex.claim = kept.claim
             mutex.borrowed = kept.claim
         return kept.value
@@ -216,9 +231,7 @@ class _BlockInTransaction(Block):
     def _leave(self, body: Body) -> bool:
         kept = self._kept
         assert kept is not None
-        claim = kept.claim
-        if claim is not None and claim.is_leaving:
-            kept.claim = None
+        kept.follow_release()
         if self._holding is None:
             self._keep_session(kept)
         else:
@@ -252,9 +265,9 @@ class _BlockInTransaction(Block):
     def _step_out(self, kept: _Kept) -> None:
         kept.blocks.discard(self)
         if self._borrower is not None:
-            mutex, earlier = self._borrower
-            mutex.claim = earlier
-            mutex.borrowed = None
+            mutex = self._borrower.mutex
+            mutex.claim = self._borrower.claim
+            mutex.borrowed = self._borrower.borrowed
 
     def abandon(self, _guard: object = None) -> None:
         self.is_abandoned = True

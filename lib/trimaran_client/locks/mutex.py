@@ -93,12 +93,14 @@ class InnerMutex:
         self.claim = self.borrowed
         return True
 
+    def return_borrowed(self) -> None:
+        if self.claim is self.borrowed:
+            self.claim = None
+
     async def end_block(self, error: BaseException | None) -> None:
+        self.return_borrowed()
         claim = self.claim
         if claim is None:  # released in the block
-            return
-        if claim is self.borrowed:
-            self.forget(claim)
             return
         try:
             await claim.end_block(error)
@@ -204,8 +206,8 @@ class Mutex(Named, Holder):
         as lost, and can be acquired again; the session keeps trying to delete its key.
         """
         claim = self._held()
-        if claim is self._inner.borrowed:
-            self._inner.forget(claim)
+        self._inner.return_borrowed()
+        if not self.acquired:
             return
         claim.warn_if_lost()
         try:

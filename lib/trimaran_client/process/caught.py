@@ -6,7 +6,7 @@ from typing import Self
 
 
 class Caught:
-    """Catches whatever ends its block.
+    """Catches any exception that its block raises, including a BaseException.
 
     A future keeps its exception, whose traceback has the frames that hold the future. All locals of a failed job would then
     stay until the garbage collector runs. This object lets go of the exception when it raises it.

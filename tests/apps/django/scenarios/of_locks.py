@@ -193,6 +193,41 @@ def check_release_in_a_later_block_leaves_the_lock_of_an_earlier_one():
             assert held() == 0
 
 
+def check_lock_that_is_taken_again_in_its_block_is_kept():
+    def entered_again(value):
+        with value:
+            add()
+
+    def acquired_again(value):
+        value.acquire()
+        add()
+
+    for name in ("lock", "permit", "session's lock", "session's permit"):
+        for take_again in (entered_again, acquired_again):
+            with transaction.atomic():
+                with HOLDS[name]() as value:
+                    value.release()
+                    take_again(value)
+                assert held() == 1
+            assert held() == 0
+    assert total() == 8
+
+
+def check_release_after_nested_blocks_leaves_a_kept_lock():
+    with store.session() as session, transaction.atomic():
+        lock = session.lock("locks/a")
+        with lock:
+            add()
+        with lock:
+            lock.release()
+            for _ in range(2):
+                with lock:
+                    add()
+            lock.release()
+        assert held() == 1
+    assert (total(), held()) == (3, 0)
+
+
 def check_lock_of_an_earlier_block_outlasts_the_transaction_that_has_kept_it():
     for hold in HOLDS.values():
         with transaction.atomic():

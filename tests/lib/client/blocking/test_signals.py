@@ -300,6 +300,27 @@ def test_next_with_a_timeout_of_zero_returns_what_has_arrived(client):
             live.next(timeout_s=0)
 
 
+def test_outer_block_exits_itself_after_an_interruption_just_before_the_exit_of_an_inner_one(client):
+    def interrupt(frame, _event, _argument):
+        if frame.f_code.co_name == "__exit__":
+            raise Alarm
+
+    tracer = sys.gettrace()
+    with client.session() as session:
+        lock = session.lock("left/lock")
+        with lock:
+            lock.release()
+            try:
+                with lock:
+                    sys.settrace(interrupt)
+            except Alarm:
+                sys.settrace(tracer)
+            gc.collect()
+            until(lambda: not lock.acquired)
+            lock.acquire()
+        assert not lock.acquired
+
+
 def test_block_that_is_entered_without_a_with_statement_stays_entered(client):
     manager = client.lock("lock")
     unused = manager.__exit__

@@ -1,4 +1,4 @@
-"""An enqueue adds its job once, whatever becomes of its requests, and `cancel` takes a job back."""
+"""An enqueue adds its job once, even if requests or responses are lost, and `cancel` takes a job back."""
 
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
