@@ -91,7 +91,7 @@ class _Kept:
         except ClientClosed as error:
             raise LockLost(
                 f"{self.claim.what} is lost: before the commit, it was released after its block, or its client was closed. "
-                "Open the client outside the transaction"
+                "Open a client outside the transaction, and leave the release to the block"
             ) from error
 
     def let_go(self, transactions: object, *, waits: bool) -> None:
@@ -157,6 +157,8 @@ class _BlockInTransaction(Block):
     _kept: _Kept | None = None
     #: The kept session of a lock that it has borrowed.
     _session: _Kept | None = None
+    #: Other kept blocks with the claim that it has borrowed, each of which would release that at its end.
+    _twins: tuple[_Kept, ...] = ()
 
     def __init__(
         self,
@@ -187,14 +189,20 @@ class _BlockInTransaction(Block):
         self._kept = kept
         kept.blocks.add(self)
         self._session = next(iter(self._kept_under(_SessionName(kept.claim.session))), None)
-        if self._session is not None:
-            self._session.blocks.add(self)
+        self._twins = tuple(set(self._kept_under(kept.claim)) - {kept})
+        for each in self._others:
+            each.blocks.add(self)
         if isinstance(kept.value, Mutex):
             mutex = self._mutex or inner_mutex(kept.value)
             self._borrower = _Borrower(mutex, mutex.claim, mutex.borrowed)
             mutex.claim = kept.claim
             mutex.borrowed = kept.claim
         return kept.value
+
+    @property
+    def _others(self) -> tuple[_Kept, ...]:
+        """What must last as long as this block, beside its own lock, in the order in which they end."""
+        return self._twins if self._session is None else (*self._twins, self._session)
 
     def _kept_under(self, name: Hashable) -> list[_Kept]:
         return [each for transaction in self._statements for each in transaction.kept_as(name)]
@@ -226,7 +234,7 @@ class _BlockInTransaction(Block):
         try:
             return self._leave(body)
         finally:
-            self._leave_session(waits=True)
+            self._leave_others(waits=True)
 
     def _leave(self, body: Body) -> bool:
         kept = self._kept
@@ -235,7 +243,8 @@ class _BlockInTransaction(Block):
         if self._holding is None:
             self._keep_session(kept)
         else:
-            self._keep_lock(kept)
+            for each in (kept, *self._twins):
+                self._keep_lock(each)
         if self._session is not None:
             self._keep_session(self._session)
         self._step_out(kept)
@@ -249,7 +258,7 @@ class _BlockInTransaction(Block):
     def _keep_lock(self, kept: _Kept) -> None:
         for transaction, statements in self._statements.items():
             if kept.claim is not None and transaction.has_run_since(statements):
-                kept.keep_in(transaction, [self._holding, kept.claim.session])
+                kept.keep_in(transaction, [self._holding, kept.claim, kept.claim.session])
 
     def _keep_session(self, kept: _Kept) -> None:
         session = inner_session(kept.value)
@@ -257,10 +266,10 @@ class _BlockInTransaction(Block):
             if transaction.kept_as(session):
                 kept.keep_in(transaction, [_SessionName(session)])
 
-    def _leave_session(self, *, waits: bool) -> None:
-        if self._session is not None:
-            self._session.blocks.discard(self)
-            self._session.end_if_unused(waits=waits)
+    def _leave_others(self, *, waits: bool) -> None:
+        for each in self._others:
+            each.blocks.discard(self)
+            each.end_if_unused(waits=waits)
 
     def _step_out(self, kept: _Kept) -> None:
         kept.blocks.discard(self)
@@ -272,7 +281,7 @@ class _BlockInTransaction(Block):
     def abandon(self, _guard: object = None) -> None:
         self.is_abandoned = True
         self._abandon_block()
-        self._leave_session(waits=False)
+        self._leave_others(waits=False)
 
     def _abandon_block(self) -> None:
         block = self._block

@@ -213,6 +213,25 @@ def check_lock_that_is_taken_again_in_its_block_is_kept():
     assert total() == 8
 
 
+def check_lock_that_two_blocks_have_kept_outlasts_a_commit_in_a_third():
+    with store.session() as session:
+        for hold in (HOLDS["lock"], partial(session.lock, "locks/a")):
+            transaction.set_autocommit(False)
+            with hold() as value:
+                value.release()
+                with value:
+                    add()
+            with hold():
+                transaction.commit()
+                assert held() == 1
+                add()
+            assert held() == 1
+            transaction.commit()
+            transaction.set_autocommit(True)
+            assert held() == 0
+    assert total() == 4
+
+
 def check_release_after_nested_blocks_leaves_a_kept_lock():
     with store.session() as session, transaction.atomic():
         lock = session.lock("locks/a")
