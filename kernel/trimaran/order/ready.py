@@ -13,7 +13,8 @@ from trimaran.order.types import ConfState, Entry, HardState, ReadState, Role, S
 class Message(Protocol):
     """A message of a consensus to another member.
 
-    `can_wait`: the next message to the same member includes its content. `snapshot`: the receiver also needs the state.
+    `can_wait`: it may wait a few milliseconds, to be sent with later ones.
+    `snapshot`: the receiver also needs the state.
     A message may also have `is_vital`. If that is true, it takes a link without entries, and may overtake other messages.
     """
 

@@ -752,11 +752,22 @@ class Raft:
         granted = free and self._log.has_all_of(message.index, message.log_term)
         if pre_vote:
             self._respond_to_vote(message, MessageKind.PRE_VOTE_RESPONSE, granted=granted)
+            if free and not granted:
+                self._campaign_at_next_tick()
             return
         self._respond_to_vote(message, MessageKind.VOTE_RESPONSE, granted=granted)
         if granted:
             self._elapsed_ticks = 0
             self.vote = message.sender
+
+    def _campaign_at_next_tick(self) -> None:
+        """A member with a shorter log has timed out first. If the leader is silent here too, do not wait any longer.
+
+        A spare follower usually lacks the last entries of a leader that dies. Without this, only the timeouts of the
+        other followers could end the outage. Not immediately, because several of them would split the vote.
+        """
+        if self.role is Role.FOLLOWER and self._elapsed_ticks >= self._config.election_ticks:
+            self._timeout_ticks = self._elapsed_ticks
 
     def _respond_to_vote(self, message: Message, kind: MessageKind, *, granted: bool) -> None:
         """A granted vote has the term of the request; a refusal has this member's own term."""

@@ -40,6 +40,14 @@ leader completeness (5.4.3) needs nothing else; in particular, not that L learns
 Reads do depend on that: F may acknowledge the write while L's commit index is below i. So L's read index is at least the
 highest index that it has reported (`_serve`). If that entry is not committed yet, the read only waits longer. A later
 leader serves reads only after committing its own no-op, which follows i.
+
+Spare followers
+
+A follower that did not have the last committed entry at its commit is spare: the others are a quorum without it. Its
+appends are marked `can_wait`, so that it receives, syncs and acknowledges several at a time. They are only delayed, as
+by a slow network, so safety does not depend on this. If another follower stops, one commit waits for that delay, and
+then the two have changed places. Once per heartbeat interval, all followers get an entry immediately, so that the
+fastest ones are found again.
 """
 
 from __future__ import annotations
@@ -93,6 +101,8 @@ class LeaderState:
         #: Up to this index, entries were reported to a follower as durable here. It may learn of their commit before
         #: this leader does.
         self._vouched = 0
+        #: Commits up to this index do not show which followers are the fastest: some may have got the entries late.
+        self._uneven_index = log.last_index
         self._progress: dict[int, Progress] = {}
         self._peers: tuple[Progress, ...] = ()
         self._follow_conf(log.last_index + 1, active=False)
@@ -141,6 +151,7 @@ class LeaderState:
         progress = self._progress.get(sender)
         if progress is not None:
             progress.awaited_index = self._log.last_index
+            progress.has_clients = True
 
     def _check_open(self, payloads: Sequence[bytes]) -> None:
         if self._id not in self._progress:
@@ -171,6 +182,8 @@ class LeaderState:
         self._witnesses = None
         for progress in self._peers:
             progress.retry = True
+            progress.has_clients = False
+        self._forget_spares()
         self.leave_joint()
         if self._leaving_index:
             self._advance()  # starts another transfer if the last one has failed
@@ -255,6 +268,7 @@ class LeaderState:
             return
         if progress.state is ProgressState.REPLICATE:
             progress.become_probe()
+            self._forget_spares()
         if self._witnesses is not None and progress in self._witnesses:
             self._witnesses = None
             self._beat_due = self.dirty = True  # waiting reads can no longer rely on its response: ask all members
@@ -300,9 +314,18 @@ class LeaderState:
             self._uncommitted_bytes = max(self._uncommitted_bytes - committed, 0)
         self._committed = log.commit
         self.dirty = True
+        if log.commit > self._uneven_index:
+            for progress in self._peers:
+                progress.is_spare = progress.match < log.commit
         if log.term(log.commit) == self.term:
             for read in self._reads.take_early():
                 self._serve(read)
+
+    def _forget_spares(self) -> None:
+        """Send all followers their entries immediately, until one of those is committed."""
+        self._uneven_index = self._log.last_index
+        for progress in self._peers:
+            progress.is_spare = False
 
     # Reads.
 
@@ -312,6 +335,9 @@ class LeaderState:
         Together with this leader's own state, this proves that no other leader existed before, if the two are a quorum,
         as in a cluster of three.
         """
+        progress = self._progress.get(read[0])
+        if progress is not None:
+            progress.has_clients = True
         if self._log.term(self._log.commit) != self.term:
             self._reads.hold(read)
         else:
@@ -397,6 +423,7 @@ class LeaderState:
             if progress.id not in self._progress:
                 self._send_farewell(progress)
         self._witnesses = None
+        self._forget_spares()
         if not self._membership.conf.votes(self.transferee):
             self.transferee = 0
         self.dirty = True
@@ -487,6 +514,7 @@ class LeaderState:
         # The follower has already acknowledged the entries. A response to the new commit index alone would be useless.
         no_ack = not entries and not progress.forced and progress.state is ProgressState.REPLICATE
         awaited = progress.awaited_index > progress.sent_commit and not progress.quorum_with_leader
+        can_wait = not vouched and not awaited and (no_ack or self._may_delay(progress, size))
         self._send(
             Message(
                 MessageKind.APPEND,
@@ -499,13 +527,23 @@ class LeaderState:
                 context=progress.probe_context() if progress.snapshots else b"",
                 no_ack=no_ack,
                 leader_durable=vouched,
-                can_wait=no_ack and not vouched and not awaited,
+                can_wait=can_wait,
             )
         )
         progress.sent(len(entries), size, log.commit)
         if is_bare_probe:
             progress.paused = True
         return True
+
+    def _may_delay(self, progress: Progress, size_bytes: int) -> bool:
+        """Whether nothing waits for this member to get its next entries. See "Spare followers" in the module's header."""
+        if not progress.is_spare or progress.has_clients:
+            return False
+        if progress.forced or progress.state is not ProgressState.REPLICATE:
+            return False
+        if self.transferee or self._pending_conf_index > self._log.applied:
+            return False
+        return progress.inflights.may_delay(size_bytes)
 
     def _vouch(self, progress: Progress, last: int) -> int:
         """The index up to which to tell a follower that entries are on this disk; 0 for nothing new.

@@ -73,8 +73,7 @@ _ENTRY_KINDS: Final = {int(kind): kind for kind in EntryKind}
 class Message:
     """One message. Treat it as immutable once sent, because it is shared. Unused fields are 0, empty, False or None.
 
-    `can_wait` is only used by the sender: the message is not urgent, and the next one to the same member includes its
-    content.
+    `can_wait` is only used by the sender: the message is not urgent, and may be sent together with later ones.
 
     On the wire, `no_ack`, `needs_snapshot` and `transfer` share the field `force`, and `leader_durable` shares
     `reject_hint`. Each name is meaningful only for its kind of message.

@@ -10,8 +10,12 @@ Source: etcd-io/raft tracker/progress.go, tracker/inflights.go, design.md (behav
 from __future__ import annotations
 
 from collections import deque
+from typing import Final
 
 from trimaran.order.ready import ProgressState
+
+#: Writing more than this costs a member far more than being woken for it, so a larger batch would save nothing.
+_BATCH_BYTES_MAX: Final = 256 * 1024
 
 
 class Inflights:
@@ -32,6 +36,13 @@ class Inflights:
     @property
     def full(self) -> bool:
         return len(self._sent) >= self._count_max or 0 < self._bytes_max <= self._bytes
+
+    def may_delay(self, size_bytes: int) -> bool:
+        """Whether another append may wait for later ones. Delayed appends use at most half of each limit."""
+        total_bytes = self._bytes + size_bytes
+        if total_bytes > _BATCH_BYTES_MAX or 0 < self._bytes_max < 2 * total_bytes:
+            return False
+        return len(self._sent) < self._count_max // 2
 
     def add(self, last_index: int, size_bytes: int) -> None:
         self._sent.append((last_index, size_bytes))
@@ -61,6 +72,8 @@ class Progress:
         quorum_with_leader: this member and the leader are a quorum.
         awaited_index: the last entry whose commit it waits for, and must be notified of immediately.
         vouched: up to this index, the leader has reported its own entries to it as durable.
+        is_spare: the last commit did not need it. See "Spare followers" in leadership.py.
+        has_clients: it has forwarded a proposal or a read in this heartbeat interval.
         active: it has sent a message since the last quorum check.
         pending_snapshot: the index of the snapshot sent to it; 0 outside SNAPSHOT.
         snapshots: the number of snapshots sent to it.
@@ -71,8 +84,10 @@ class Progress:
         "active_before",
         "awaited_index",
         "forced",
+        "has_clients",
         "id",
         "inflights",
+        "is_spare",
         "match",
         "needs_snapshot",
         "next",
@@ -99,6 +114,8 @@ class Progress:
         self.quorum_with_leader = False
         self.awaited_index = 0
         self.vouched = 0
+        self.is_spare = False
+        self.has_clients = False
         self.active = active
         self.active_before = active
         self.pending_snapshot = 0

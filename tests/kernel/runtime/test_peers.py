@@ -16,7 +16,7 @@ from trimaran.metrics.peer import PeerMetrics
 from trimaran.node import NodeConfig
 from trimaran.raft import Message, MessageKind
 from trimaran.runtime.links.peer import PONG, Lane, Peer, Ponger
-from trimaran.runtime.links.peers import WAIT_S, Peers
+from trimaran.runtime.links.peers import WAIT_MAX_S, WAIT_S, Peers
 from trimaran_testing.recording import KeptLog
 
 
@@ -170,5 +170,24 @@ def test_a_deferred_message_goes_with_an_urgent_one_or_after_its_own_wait(tmp_pa
             steps = [(False, 0.6), (True, 0), (False, 0.6), (None, 0.6), (False, 1.1)]
             assert [await sent_after(*step) for step in steps] == [0, 2, 2, 3, 4]
             nursery.cancel_scope.cancel()
+
+    trio.run(main, clock=MockClock(autojump_threshold=0))
+
+
+def test_deferred_messages_that_keep_coming_are_sent_in_batches(tmp_path):
+    async def main():
+        peers = Peers(NodeConfig(data_dir=tmp_path), Plugins(), KeptLog(), (), listen=False)
+        peer = peers._peers[2] = Peer(peers, 2, ())
+        peer._main.open(link := Taking())
+        sent = []
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(peers._send_waiting)
+            for _ in range(8):
+                peers.send(2, Message(MessageKind.APPEND, to=2, sender=1), urgent=False)
+                peers.flush()
+                await trio.sleep(0.3 * WAIT_MAX_S)
+                sent.append(len(link.sent))
+            nursery.cancel_scope.cancel()
+        assert sent == [0, 0, 0, 4, 4, 4, 4, 8]
 
     trio.run(main, clock=MockClock(autojump_threshold=0))

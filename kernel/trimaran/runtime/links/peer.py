@@ -165,6 +165,8 @@ class Peer:
         self.witness = Witness()
         #: When to send the waiting non-urgent messages; None if there are none.
         self.due_at: float | None = None
+        #: Further messages postpone `due_at`, but not beyond this.
+        self.due_at_max = 0.0
         self._peers = peers
         self._metrics = peers.metrics_for(id)
         self._main = Lane(peers.timeout_s, self._metrics)

@@ -54,8 +54,10 @@ MESSAGE_BYTES_MAX = 512 * 1024 * 1024
 #: Minimum time between two log lines about the same refusal; and how many refusals are remembered for that.
 REFUSAL_LOG_INTERVAL_S = 30.0
 REFUSALS_KEPT_MAX = 1_000
-#: How long a non-urgent message waits for others to the same peer: the next append can carry the new commit index too.
+#: How long a non-urgent message waits for another one to the same peer. The watches on a follower lag by this much.
 WAIT_S = 0.002
+#: How long it waits in all, while others keep coming: about five writes of a client that sends one at a time.
+WAIT_MAX_S = 0.005
 #: Limit for a handshake. Shorter with short timers, because a lost packet is only sent again after seconds.
 HANDSHAKE_S = 5.0
 #: How long a greeting may wait for its response.
@@ -261,15 +263,20 @@ class Peers:
     def send(self, to: int, message: Message | PeerRpc, *, urgent: bool = True) -> None:
         """Queue a message for the next `flush`. It is dropped if the peer is not connected or its queue is full.
 
-        A message that is not urgent may wait up to WAIT_S, and is sent together with later ones.
+        A message that is not urgent is sent with the next urgent one, after WAIT_S without any, or after WAIT_MAX_S.
         """
         peer = self._peers.get(to)
         if peer is None or not peer.put(message):
             return
         if urgent:
             self._unflushed[peer] = None
-        elif peer.due_at is None:
-            peer.due_at = trio.current_time() + WAIT_S
+            return
+        now = trio.current_time()
+        if peer.due_at is None:
+            peer.due_at_max = now + WAIT_MAX_S
+        due_at = min(now + WAIT_S, peer.due_at_max)
+        if due_at != peer.due_at:
+            peer.due_at = due_at
             self._is_timer_stale = True
 
     async def _send_waiting(self) -> None:
