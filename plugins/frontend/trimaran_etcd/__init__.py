@@ -10,6 +10,7 @@ http1.py       HTTP/1.1 on the same port; http1_reader.py and http1_writer.py ha
 h2web.py       a request of the gateway over HTTP/2
 dates.py       the current time in HTTP's format
 client_tls.py  TLS of the client ports, by etcd's flags
+handshakes.py  the thread that runs TLS handshakes, and their order
 tracing.py     spans of calls, with OpenTelemetry
 wire.py        the socket of one connection
 timeouts.py    what a connection can be waiting for, and for how long

@@ -31,12 +31,13 @@ from trimaran_etcd.gateway.origins import Origins, host_name
 from trimaran_etcd.gateway.queue import SliceQueue
 from trimaran_etcd.gateway.site import Site, SiteMetrics, Sites
 from trimaran_etcd.grpc import head_parser
+from trimaran_etcd.handshakes import Handshakes
 from trimaran_etcd.listeners import Listener, Serves
 from trimaran_etcd.metrics.calls import CallMetrics
 from trimaran_etcd.metrics.checks import CheckMetrics
 from trimaran_etcd.metrics.exposition import Exposition
 from trimaran_etcd.options import EXTENSIVE, EtcdOptions
-from trimaran_etcd.poll import HANDSHAKES_ROUND_S, Poll
+from trimaran_etcd.poll import Poll
 from trimaran_etcd.program import ProgramAddress
 from trimaran_etcd.tracing import Tracing
 from trimaran_etcd.unix_peers import UnixAddress, process_label
@@ -142,7 +143,7 @@ class EtcdFrontend:
         If cancelled, it sends every connection a final GOAWAY, if the socket accepts it immediately, and closes it.
         """
         poll = self._make_poll(self._served)
-        handshakes = self._make_poll(self._served, HANDSHAKES_ROUND_S, charges=False)
+        handshakes = Handshakes(poll)
         try:
             async with trio.open_nursery() as nursery:
                 served = self._served
@@ -154,7 +155,6 @@ class EtcdFrontend:
                 )
                 self._served.at_turn_end(shared.flush)
                 nursery.start_soon(poll.run, shared.flush)
-                nursery.start_soon(handshakes.run, shared.flush)
                 nursery.start_soon(self._run_deadlines)
                 nursery.start_soon(self._run_queue)
                 if self._revocations:

@@ -21,9 +21,8 @@ from trimaran.hooks.frontend import Served
 
 READ: Final = EVENT_READ
 WRITE: Final = EVENT_WRITE
-#: The time of a round, for established connections and for those in their TLS handshake, which takes 1 to 2 ms.
+#: The time of a round.
 ROUND_S: Final = 0.02
-HANDSHAKES_ROUND_S: Final = 0.003
 
 
 class Polled(Protocol):
@@ -39,7 +38,7 @@ class Polled(Protocol):
 
 
 class Poll:
-    """`run` is its task. Call all other methods on the trio thread. Unless it `charges`, it never changes a `used_s`."""
+    """`run` is its task. Call all other methods on the trio thread."""
 
     def __init__(
         self,
@@ -47,16 +46,14 @@ class Poll:
         round_s: float = ROUND_S,
         clock: Callable[[], float] = monotonic,
         *,
-        charges: bool = True,
         selector: DefaultSelector | None = None,
     ) -> None:
-        self._charges = charges
         self._served = served
         self._selector = DefaultSelector() if selector is None else selector
         self._round_s = round_s
         self._clock = clock
         #: Whether the last round has left ready connections, and the least time that one of those has used.
-        self._is_behind = False
+        self.is_behind = False
         self._least_s = 0.0
 
     def watch(self, sock: socket.socket, polled: Polled, before: int, events: int) -> None:
@@ -80,16 +77,16 @@ class Poll:
         self._selector.close()
 
     def _round(self) -> None:
-        ready, is_behind, clock = self._selector.select(0), self._is_behind, self._clock
+        ready, is_behind, clock = self._selector.select(0), self.is_behind, self._clock
         if is_behind:
             ready.sort(key=_used_s)
         now = clock()
         ends_at = now + self._round_s
-        self._is_behind = False
+        self.is_behind = False
         for key, events in ready:
             polled: Polled = key.data
             if now >= ends_at:
-                self._is_behind = True
+                self.is_behind = True
                 self._least_s = max(self._least_s, polled.used_s) if is_behind else self._least_s
                 return
             if events & WRITE:
@@ -97,7 +94,7 @@ class Poll:
             if events & READ:
                 polled.on_readable()
             began, now = now, clock()
-            if is_behind and self._charges:  # an idle connection saves up no credit
+            if is_behind:  # an idle connection saves up no credit
                 polled.used_s = max(polled.used_s, self._least_s) + now - began
 
 

@@ -9,6 +9,7 @@ Invariants
 * While output waits for the socket (`_unsent`), nothing else is written, so bytes stay in order.
 * Reading pauses while `out_bytes_max` or more waits for the socket. Output that waits for a flow control window does
   not pause it, because the necessary WINDOW_UPDATE must be read.
+* While a step of the TLS handshake is with handshakes.py (`_is_shaking`), nothing is read, and the TLS object is not used.
 """
 
 from __future__ import annotations
@@ -31,6 +32,7 @@ from trimaran_etcd.gateway.site import Site, Sites
 from trimaran_etcd.grpc import RequestHead
 from trimaran_etcd.h2.connection import Connection, Limits
 from trimaran_etcd.h2.shared_limits import SharedUsage
+from trimaran_etcd.handshakes import Handshakes
 from trimaran_etcd.http1 import Http1Connection
 from trimaran_etcd.listeners import Serves
 from trimaran_etcd.options import EtcdOptions
@@ -55,8 +57,6 @@ PIECE_BYTES_MIN: Final = 4096
 EVICTION_INTERVAL_S: Final = 0.25
 #: Far below any client's timeout for a ping.
 ACK_WAIT_S: Final = 0.1
-#: The `used_s` of a connection whose TLS handshake the member has begun to respond to.
-_BEGUN: Final = -inf
 _ACK_START: Final = ping_frame(bytes(8), ack=True)[:-8]
 #: A first line that is not an HTTP/1 request line. etcd also closes the connection then.
 _FOREIGN_LINE: Final = re.compile(rb"(?![^ \n]+ [^ \n]+ HTTP/1\.[0-9]\r?\n)[^\n]*\n")
@@ -115,10 +115,9 @@ class FrontendState:
         poll: Poll,
         on_end: Callable[[ClientWire], None],
         sites: Sites,
-        handshakes: Poll | None = None,
+        handshakes: Handshakes,
     ) -> None:
-        """`handshakes` watches the connections that are in their TLS handshake, instead of `poll`."""
-        self.handshakes = handshakes or poll
+        self.handshakes = handshakes
         self.calls = calls
         self.wheel = calls.wheel
         self.held_acks = HeldAcks(calls)
@@ -183,13 +182,14 @@ class ClientWire:
         "_common_name",
         "_ended",
         "_half_closed",
+        "_has_begun",
         "_held_ack",
         "_http1",
         "_http1_seen",
+        "_is_shaking",
         "_may_be_plain",
         "_opened_at",
         "_paused",
-        "_poll",
         "_read_at",
         "_serves",
         "_shared",
@@ -228,9 +228,10 @@ class ClientWire:
         self._common_name = ""
         self._sniffed = self._held_ack = b""
         self._unsent: Sequence[Piece] | None = None
-        self._poll = shared.poll if tls is None else shared.handshakes
-        # Begun handshakes go first, and then the newest. In a storm, the oldest clients would give up before the end.
-        self.used_s = 0.0 if tls is None else -trio.current_time()
+        self._is_shaking = False
+        #: Whether the member has responded to the client's TLS hello.
+        self._has_begun = False
+        self.used_s = 0.0
         self._watched = 0
         self._paused = False
         self._broken = False
@@ -254,6 +255,7 @@ class ClientWire:
         self._ended = self._broken = True
         self._watch()
         shared.wheel.remove(self)
+        shared.handshakes.remove(self)
         self._unsent = None
         self._socket.close()
         self._lose_calls()
@@ -281,18 +283,13 @@ class ClientWire:
             self._paused = False
         events = 0
         if not self._ended:
-            events = 0 if self._paused else READ
+            if self._broken or not (self._paused or self._is_shaking):
+                events = READ
             if (self._unsent is not None or self._has_more) and not self._broken:
                 events |= WRITE
         if events != self._watched:
-            self._poll.watch(self._socket, self, self._watched, events)
+            self._shared.poll.watch(self._socket, self, self._watched, events)
             self._watched = events
-
-    def _end_handshake(self) -> None:
-        if self._watched:
-            self._poll.watch(self._socket, self, self._watched, 0)
-        self._poll, self._watched, self.used_s = self._shared.poll, 0, 0.0
-        self._watch()
 
     def _fail(self, error: Exception) -> None:
         """An exception of one connection must not affect another."""
@@ -327,11 +324,15 @@ class ClientWire:
             self._may_be_plain = False
             if data[0] != TLS_HANDSHAKE:
                 self._tls = None
-                self._end_handshake()
         http2 = self.http2
         progress_before, stream_before = (-1, -1) if http2 is None else (http2.progress, http2.last_stream_id)
-        if self._tls is not None:
-            if not self._receive_tls(data, now):
+        tls = self._tls
+        if tls is not None:
+            tls.feed(data)
+            if not tls.ready:
+                self._queue_step()
+                return True
+            if not self._receive_tls(tls, "", now):
                 return False
         elif http2 is not None:
             http2.receive(data, now)
@@ -343,10 +344,13 @@ class ClientWire:
         elif http2.last_stream_id != stream_before:
             self._hold_ack(http2)
         self._after_read(now)
+        self._pause_if_full()
+        return True
+
+    def _pause_if_full(self) -> None:
         if self._must_pause and not self._broken:
             self._paused = True
             self._watch()
-        return True
 
     def _hold_ack(self, http2: Connection[RequestHead]) -> None:
         """A request has arrived. If the only output acknowledges a ping, it can go with the response."""
@@ -376,30 +380,13 @@ class ClientWire:
         """Whether HTTP/1.1 input is left after one turn. Other connections get their turn first."""
         return self._http1 is not None and self._http1.more and not self._half_closed
 
-    def _client_has_closed(self) -> bool:
-        try:
-            return not self._socket.recv(1, socket.MSG_PEEK)
-        except OSError as error:
-            return not isinstance(error, BlockingIOError)
-
-    def _receive_tls(self, data: bytes, now: float) -> bool:
-        tls = self._tls
-        assert tls is not None
-        tls.feed(data)
-        plain, refused = b"", ""
-        if not tls.ready:
-            if self.used_s != _BEGUN and self._client_has_closed():
-                return False
-            tls.shake_hands()
-            if tls.ready:
-                self._common_name = subject_of(tls.certificate)
-                refused = tls.refusal()
-                self._end_handshake()
+    def _receive_tls(self, tls: ClientPipe, refused: str, now: float) -> bool:
+        """Pass on the plaintext, and send TLS's own messages. False if the connection must end."""
+        plain = b""
         if tls.ready and not refused:
             plain = tls.read()
         if output := tls.take_output():
-            if not tls.ready:
-                self.used_s = _BEGUN
+            self._has_begun = True
             self._send(output)
         if plain:
             if self.http2 is not None:
@@ -488,6 +475,54 @@ class ClientWire:
             return
         self._http1_seen = seen
         self._wait_for(Wait(http1.phase), now)
+
+    # ---- the TLS handshake
+
+    def _queue_step(self) -> None:
+        self._is_shaking = True
+        self._watch()
+        self._shared.handshakes.add(self, has_begun=self._has_begun)
+
+    def before_step(self) -> ClientPipe | None:
+        if not self._has_begun and self._client_has_closed():
+            self.end()
+        return None if self._broken else self._tls
+
+    def _client_has_closed(self) -> bool:
+        try:
+            return not self._socket.recv(1, socket.MSG_PEEK)
+        except OSError as error:
+            return not isinstance(error, BlockingIOError)
+
+    def after_step(self, error: Exception | None) -> None:
+        self._is_shaking = False
+        if self._broken:
+            return
+        if error is not None:
+            self._fail(error)
+            return
+        try:
+            if not self._continue_after_step():
+                self.end()
+        except Exception as failure:  # noqa: BLE001, RUF100
+            self._fail(failure)
+
+    def _continue_after_step(self) -> bool:
+        """False if the connection must end. The first requests may have arrived with the end of the handshake."""
+        tls = self._tls
+        assert tls is not None
+        refused = ""
+        if tls.ready:
+            self._common_name = subject_of(tls.certificate)
+            refused = tls.refusal()
+        now = trio.current_time()
+        if not self._receive_tls(tls, refused, now):
+            return False
+        self._shared.flush()
+        self._after_read(now)
+        self._pause_if_full()
+        self._watch()
+        return True
 
     # ---- sending
 

@@ -15,12 +15,12 @@ PUT = "/etcdserverpb.KV/Put"
 class Connections:
     """Each is always readable, and takes its own time to serve."""
 
-    def __init__(self, stack, charges=True):
+    def __init__(self, stack):
         self.now, self.served, self._stack = 0.0, [], stack
-        self.poll = Poll(EchoMember(), round_s=10.0, clock=lambda: self.now, charges=charges)
+        self.poll = Poll(EchoMember(), round_s=10.0, clock=lambda: self.now)
         stack.callback(self.poll.close)
 
-    def add(self, name, seconds, used_s=0.0):
+    def add(self, name, seconds):
         near, far = map(self._stack.enter_context, socket.socketpair())
         far.send(b"x")
 
@@ -28,9 +28,8 @@ class Connections:
             self.now += seconds
             self.served.append(name)
 
-        polled = type("Polled", (), {"used_s": used_s, "on_readable": on_readable})()
+        polled = type("Polled", (), {"used_s": 0.0, "on_readable": on_readable})()
         self.poll.watch(near, polled, 0, READ)
-        return polled
 
     def round(self):
         self.served = []
@@ -48,16 +47,6 @@ def test_round_ends_on_time_and_a_light_connection_goes_first():
         assert {number for each in rounds[-3:] for number in each} == set(range(9))
         connections.add("light", 0.01)
         assert all("light" in connections.round() for _ in range(6))
-
-
-def test_handshakes_keep_their_order_and_take_no_debt_into_the_main_poll():
-    with ExitStack() as stack:
-        connections = Connections(stack, charges=False)
-        polled = [connections.add(number, 4.0, used_s=1_000.0 - number) for number in range(9)]
-        assert [connections.round() for _ in range(3)][1:] == [[8, 7, 6]] * 2
-        polled[8].used_s = 0.0  # as at the end of its handshake
-        connections.round()
-        assert polled[8].used_s == 0.0
 
 
 def test_upload_gets_no_credit_while_large_writes_are_in_progress():
