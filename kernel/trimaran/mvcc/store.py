@@ -25,6 +25,7 @@ from trimaran.mvcc.pace import BYTES_PER_KEY, KEYS_PER_DISK_READ, Pace
 from trimaran.mvcc.pace import SLICE_KEYS as SLICE_KEYS
 from trimaran.mvcc.page_counts import PageCount, PageCounts
 from trimaran.mvcc.pending import SLICE_BYTES, Pending
+from trimaran.mvcc.read_ahead import ReadAhead
 from trimaran.mvcc.revision import Revision, in_parts, revision_key
 from trimaran.mvcc.txn import WriteTxn
 from trimaran.mvcc.values import UNLIMITED, ValueRead, is_stub, key_of
@@ -490,12 +491,20 @@ class Store:
                 if isinstance(part, list):
                     yield part
 
-    def costed_slices(self, key: bytes, range_end: bytes, revision: int, limit: int) -> Iterator[RangeSlice]:
-        """`range_slices`, with the cost of each slice, and with stubs."""
-        pinned = self._readable(revision, self.revision)
-        return self._range_slices(key, range_end, pinned, limit if limit > 0 else -1)
+    def costed_slices(
+        self, key: bytes, range_end: bytes, revision: int, limit: int, *, reads_ahead: bool = False
+    ) -> Iterator[RangeSlice]:
+        """`range_slices`, with the cost of each slice, and with stubs.
 
-    def _range_slices(self, key: bytes, range_end: bytes, revision: int, wanted: int) -> Iterator[RangeSlice]:
+        `reads_ahead` is faster for many old versions, but holds a batch of them (read_ahead.py). It is for a caller that
+        keeps the values anyway.
+        """
+        pinned = self._readable(revision, self.revision)
+        return self._range_slices(key, range_end, pinned, limit if limit > 0 else -1, reads_ahead)
+
+    def _range_slices(
+        self, key: bytes, range_end: bytes, revision: int, wanted: int, reads_ahead: bool
+    ) -> Iterator[RangeSlice]:
         if not range_end:
             self._readable(revision, self.revision)
             seen = self.index.at(key, revision)
@@ -503,9 +512,10 @@ class Store:
             return
         end = None if range_end == b"\0" else range_end
         cursor: bytes | None = key
+        batch: ReadAhead | None = None
         while cursor is not None and wanted:
             self._readable(revision, self.revision)
-            if self._is_live(revision):
+            if batch is None and self._is_live(revision):  # it is live again after an aborted transaction
                 kvs, cursor = self._newest(cursor, end, SLICE_KEYS if wanted < 0 else min(SLICE_KEYS, wanted))
                 count = len(kvs)
                 yield RangeSlice(kvs, count)
@@ -514,8 +524,34 @@ class Store:
                 visited = len(found) if cursor is None else SLICE_KEYS
                 found = found if wanted < 0 else found[:wanted]
                 count = len(found)
-                yield from self._fetched(found, revision, visited)
+                is_last = cursor is None or count == wanted
+                if batch is None and reads_ahead and not is_last:
+                    batch = ReadAhead()
+                if batch is None:
+                    yield from self._fetched(found, revision, visited)
+                else:
+                    batch.add(found)
+                    yield RangeSlice([], visited)
+                    if is_last or not batch.wants_keys:
+                        yield from self._batch_slices(batch, revision)
             wanted = wanted - count if wanted > 0 else wanted
+
+    def _batch_slices(self, batch: ReadAhead, revision: int) -> Iterator[RangeSlice]:
+        yield from self._read_ahead(batch, revision)
+        for found in batch.take():
+            self._readable(revision, self.revision)
+            yield from self._fetched(found, revision, len(found))
+
+    def _read_ahead(self, batch: ReadAhead, revision: int) -> Iterator[RangeSlice]:
+        """Its slices have no KeyValues."""
+        for places in batch.places():
+            self._readable(revision, self.revision)
+            for part in self._fetched([batch.found[place] for place in places], revision, 0):
+                batch.fill(places, part.kvs)
+                del places[: len(part.kvs)]
+                yield RangeSlice([], part.cost, part.read)
+                if batch.is_full:
+                    return
 
     def _fetched(self, found: list[bytes | Position], revision: int, visited: int) -> Iterator[RangeSlice]:
         """Read the older records among `found` from the view. A slice ends when it has read too many, or too much."""

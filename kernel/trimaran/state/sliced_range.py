@@ -14,7 +14,7 @@ from typing import Any, Final, TypeAlias
 
 from trimaran.api.errors import Compacted, FutureRev, StatusCode, StatusError
 from trimaran.api.long_message import LongMessage
-from trimaran.api.range import RangeFields, wants_last_keys
+from trimaran.api.range import RangeFields, has_revision_filters, wants_last_keys
 from trimaran.mvcc.errors import CompactedRevision, FutureRevision
 from trimaran.mvcc.pace import Pace as Pace
 from trimaran.mvcc.pending import SLICE_BYTES
@@ -101,7 +101,9 @@ def _read(store: Store, request: RangeFields, message: LongMessage, pace: Pace) 
     page = _Page(request)
     runs: list[list[tuple[Any, bytes]]] = []
     sorts = kv.needs_sorting(request)
-    for part in store.costed_slices(start, request.range_end, revision, read_limit):
+    keeps_values = not (request.keys_only or has_revision_filters(request))
+    reads_ahead = keeps_values and request.revision > 0  # the newest state has too few old versions to gain
+    for part in store.costed_slices(start, request.range_end, revision, read_limit, reads_ahead=reads_ahead):
         if part.read is not None:
             yield part.read
             continue
