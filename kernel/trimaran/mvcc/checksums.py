@@ -3,7 +3,7 @@
 A record has an entry: its position, a checksum of its key and numbers, and one of its KeyValue. The first is separate
 because a large state is loaded without its values. Entries are stored in blocks, next to the records, which stay as they are.
 
-A compaction drops records in key order, which would rewrite a block for each. So an entry outlives its record until most
+A compaction may drop a few records of every block, which would rewrite them all. So an entry outlives its record until most
 of its block is stale. Which entries are stale is not stored: a first pass over all records finds out, and a stored sum over the
 existing ones shows whether any is missing. Pairs are always read by whole buckets, so a sum per bucket is enough.
 Invariants: entries and blocks ascend by position; no block is empty.
@@ -262,8 +262,12 @@ class RecordChecksums:
             at += len(part)
 
     def drop(self, positions: list[tuple[int, int]]) -> None:
+        block: Block | None = None
+        number = 0
         for main, sub in positions:
-            block, number = self._find(main, sub)
+            number += 1  # a compaction mostly drops neighbours, which saves the search
+            if block is None or not block.entries.startswith(_POSITION.pack(main, sub), number * _ENTRY_BYTES):
+                block, number = self._find(main, sub)
             if block is not None and not block.stale[number]:
                 block.stale[number] = 1
                 self.total -= block.entry(number)[2] + _ONE

@@ -13,6 +13,7 @@ from typing import Final
 _POSITION: Final = Struct("=QQ")
 _TWO_POSITIONS: Final = Struct("=QQQQ")
 POSITION_BYTES: Final = _POSITION.size
+_unpack_position: Final = _POSITION.unpack_from
 _unpack_main: Final = Struct("=Q").unpack_from
 
 
@@ -27,8 +28,13 @@ def deletion(main: int, sub: int, tombstone_main: int, tombstone_sub: int) -> by
 
 
 def position(history: bytearray, i: int) -> tuple[int, int, bool]:
-    main, rest = _POSITION.unpack_from(history, i * POSITION_BYTES)
+    main, rest = _unpack_position(history, i * POSITION_BYTES)
     return main, rest >> 1, bool(rest & 1)
+
+
+def main_at(history: bytearray, i: int) -> int:
+    main: int = _unpack_main(history, i * POSITION_BYTES)[0]
+    return main
 
 
 def pop(history: bytearray) -> tuple[int, int, bool]:
@@ -50,9 +56,10 @@ def count_until(history: bytearray, revision: int) -> int:
     return low
 
 
-def drop_first(history: bytearray, n: int) -> list[tuple[int, int]]:
-    """Remove the first n positions and return their (main, sub)."""
+def move_first(history: bytearray, n: int, target: list[tuple[int, int]]) -> None:
+    """Remove the first n positions, and append their (main, sub) to `target`."""
     cut = n * POSITION_BYTES
-    dropped = [(main, rest >> 1) for main, rest in _POSITION.iter_unpack(bytes(history[:cut]))]
+    for offset in range(0, cut, POSITION_BYTES):
+        main, rest = _unpack_position(history, offset)
+        target.append((main, rest >> 1))
     del history[:cut]
-    return dropped

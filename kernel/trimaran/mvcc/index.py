@@ -203,32 +203,40 @@ class KeyIndex:
 
     # -- compaction
 
-    def oldest_droppable(self, key: bytes, revision: int) -> int:
-        """The main of the key's oldest record, if a compaction at `revision` makes that unreachable; otherwise 0."""
+    def oldest_main(self, key: bytes) -> int:
+        """The main of the oldest record in the key's history; 0 if it has none."""
         past = self.older.get(key)
-        return history.position(past, 0)[0] if past is not None and self._droppable(key, past, revision) else 0
+        return 0 if past is None else history.main_at(past, 0)
 
-    def drop(self, key: bytes, revision: int, before: int, limit: int) -> list[Position]:
-        """Remove up to `limit` of the key's oldest positions below `before` that a compaction at `revision` makes unreachable.
+    def drop(self, key: bytes, revision: int, before: int, limit: int, dropped: list[Position]) -> int:
+        """Move up to `limit` of the key's oldest positions below `before` to `dropped`, if a compaction at `revision` makes
+        them unreachable. Returns the main of the next unreachable one; 0 for none.
 
         It keeps every record at the revision itself (a watch may start there), and the newest record below it unless
         that is a tombstone. Between calls, reads of the key at the revision and above do not change.
         """
         past = self.older.get(key)
         if past is None:
-            return []
-        count = min(self._droppable(key, past, revision), history.count_until(past, before - 1), limit)
-        dropped = history.drop_first(past, count)
+            return 0
+        droppable = self._droppable(key, past, revision)
+        count = min(droppable, limit)
+        if count > 0 and history.main_at(past, count - 1) >= before:
+            count = history.count_until(past, before - 1)
+        history.move_first(past, count, dropped)
+        if count < droppable:
+            return history.main_at(past, 0)
         if not past:
             del self.older[key]
             if key not in self.live:
                 self.ghosts.remove(key)
-        return dropped
+        return 0
 
     def _droppable(self, key: bytes, past: bytearray, revision: int) -> int:
-        below = history.count_until(past, revision - 1)
-        if below == 0 or history.count_until(past, revision) > below:
-            return below
+        below = len(past) // history.POSITION_BYTES
+        if history.main_at(past, below - 1) >= revision:
+            below = history.count_until(past, revision - 1)
+            if below == 0 or history.main_at(past, below) == revision:
+                return below
         wire = self.live.get(key)
         if wire is not None and mod_revision(wire) <= revision:
             return below

@@ -7,6 +7,7 @@ import pytest
 
 from tests.kernel.mvcc.hashing import compact
 from tests.kernel.mvcc.stores import apply, flush, new_store, put, random_ops
+from trimaran.api.wire import mod_revision
 from trimaran.mvcc.compaction import Compaction
 
 
@@ -47,3 +48,19 @@ def test_compaction_removes_neighbours_together_and_the_oldest_first(keys):
     mains = [main for main, _ in store.batch.dropped]
     assert len(mains) == 6_000 - len(store.index.live)
     assert max(highest - main for highest, main in zip(accumulate(mains, max), mains, strict=True)) < 500
+
+
+@pytest.mark.source
+def test_compaction_decides_once_what_a_key_with_one_old_version_loses(monkeypatch):
+    def counted(wire):
+        decided.append(wire)
+        return mod_revision(wire)
+
+    store, decided = new_store(), []
+    for number in [*range(1_000), *random.Random(1).sample(range(1_000), 1_000)]:
+        apply(store, put(b"%d" % number))
+    flush(store)
+    monkeypatch.setattr("trimaran.mvcc.index.mod_revision", counted)
+    assert Compaction(store, store.revision, hashed=False).step(2_000)
+    assert store.batch.dropped == [(main, 0) for main in range(2, 1_002)]
+    assert len(decided) == 1_000
