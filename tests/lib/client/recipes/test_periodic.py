@@ -11,6 +11,7 @@ import threading
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from textwrap import dedent
+from types import SimpleNamespace
 
 import anyio
 import pytest
@@ -50,6 +51,7 @@ class Clock:
 def clock(monkeypatch):
     monkeypatch.setattr(SYSTEM, "unix_time", (clock := Clock()).read)
     monkeypatch.setattr(worker, "CLOCK_POLL_S", 0.002)
+    monkeypatch.setattr(worker, "GIVING_WAY_S", 0.002)
     monkeypatch.setattr("trimaran_client.background.worker.CLOCK_POLL_S", 0.002)
     return clock
 
@@ -82,6 +84,57 @@ async def test_deployments_neither_repeat_nor_skip_a_period_and_missed_ones_give
                 await jobs.pop().stop()
         assert minutes(runs) == expected
         assert [kv.key for kv in await client.get_prefix("")] == [b"job.periodic"]
+
+
+async def test_only_the_last_worker_tries_a_run_and_another_replaces_it(end, clock, monkeypatch):
+    async def give_way(_worker, _record, _now):
+        waiting.append(moment := anyio.Event())
+        await moment.wait()
+
+    async def counted(self, stored):
+        tries.append(self)
+        await try_to_run(self, stored)
+
+    def end_waits():
+        while waiting:
+            waiting.pop().set()
+
+    runs, waiting, tries, try_to_run = [], [], [], worker.Worker._try_to_run
+    monkeypatch.setattr(worker.Worker, "_supersede", lambda *_: None)  # each job stands for a process
+    monkeypatch.setattr(worker.Worker, "_give_way", give_way)
+    monkeypatch.setattr(worker.Worker, "_try_to_run", counted)
+    async with client_of(end) as client:
+        first = client.periodic("job", HOUR, runs.append)
+        await soon(lambda: runs)
+        for _ in range(5):
+            client.periodic("job", HOUR, runs.append)
+        await soon(lambda: not any(each._is_new for each in tries[0]._namesakes))
+        clock.now += HOUR
+        await soon(lambda: len(runs) == 2)
+        await first.stop()
+        clock.now += HOUR
+        end_waits()  # those of the previous period, which must not count for this one
+        await soon(lambda: len(waiting) == 5)
+        assert len(tries) == 2
+        waiting.pop().set()
+        await soon(lambda: len(runs) == 3)
+        end_waits()
+        await clock.set(2)
+        assert (minutes(runs), len(tries)) == ([0, 60, 120], 3)
+
+
+@pytest.mark.parametrize(("every", "late_s", "longest_s"), [(HOUR, 0, 1), (2, 0, 0.5), (HOUR, HOUR - 1, 0.25)])
+async def test_giving_way_ends_within_the_period(monkeypatch, every, late_s, longest_s):
+    async def sleep(seconds):
+        waits.append(seconds)
+
+    waits, schedule = [], Schedule(every)
+    monkeypatch.setattr(worker, "GIVING_WAY_S", 1)
+    monkeypatch.setattr(worker, "anyio", SimpleNamespace(sleep=sleep))
+    waiter = SimpleNamespace(_job=SimpleNamespace(schedule=schedule))
+    for _ in range(100):
+        await worker.Worker._give_way(waiter, schedule.first(START), START + late_s)
+    assert 0 <= min(waits) < max(waits) <= longest_s
 
 
 async def test_job_replaces_the_clients_earlier_one_with_its_key_after_the_current_run(end, clock):
