@@ -11,7 +11,9 @@ Source: etcd server/auth/store.go (behaviour).
 from __future__ import annotations
 
 from base64 import b64decode
+from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from operator import attrgetter
 from struct import Struct
 from typing import Any, Final, NamedTuple
 
@@ -55,6 +57,7 @@ HASH_BYTES_MAX: Final = 1024
 _CALL: Final = Verb.CALL
 _ADMIN: Final = Verb.ADMIN
 _WRITE: Final = Verb.WRITE
+_key_of: Final = attrgetter("key")
 _REVISION: Final = Struct(">Q")
 _ROOT_PERMISSION: Final = pb.Permission(permType=pb.Permission.READWRITE, key=b"", range_end=END_OF_KEYS)
 
@@ -109,6 +112,8 @@ class AuthState:
         self.changed = 0
         self._users: dict[str, pb.User] = {}
         self._roles: dict[str, pb.Role] = {}
+        #: The roles whose permissions are known to be sorted. A loaded one may come from any snapshot.
+        self._sorted_roles: set[str] = set()
         #: The users of each role, so that deleting it does not visit all others.
         self._holders: dict[str, set[str]] = {}
         self._rights: dict[str, Rights] = {}
@@ -371,6 +376,7 @@ class AuthState:
         if request.role not in self._roles:
             raise RoleNotFound
         del self._roles[request.role]
+        self._sorted_roles.discard(request.role)
         batch.delete(ROLES_BUCKET, request.role.encode())
         for name in _in_order(self._holders.get(request.role, ())):
             user = self._known_user(name)
@@ -385,20 +391,24 @@ class AuthState:
         if not granted.key or KeyRange(granted.key, granted.range_end).is_empty:
             raise InvalidAuthMgmt
         role = self._known_role(request.name)
-        known = next((each for each in role.keyPermission if _same_range(each, granted.key, granted.range_end)), None)
-        if known is None:
-            role.keyPermission.add(permType=granted.permType, key=granted.key, range_end=granted.range_end)
+        permissions = role.keyPermission
+        places = _places_of(permissions, granted.key, granted.range_end)
+        if places:
+            permissions[places[0]].permType = granted.permType
         else:
-            known.permType = granted.permType
-        self._set_permissions(role, role.keyPermission, batch)
+            added = pb.Permission(permType=granted.permType, key=granted.key, range_end=granted.range_end)
+            permissions.insert(bisect_right(permissions, granted.key, key=_key_of), added)
+        self._put_role(role, batch)
         self._raise_revision(batch)
 
     def _role_revoke_permission(self, request: pb.AuthRoleRevokePermissionRequest, batch: WriteBatch) -> None:
         role = self._known_role(request.role)
-        others = [each for each in role.keyPermission if not _same_range(each, request.key, request.range_end)]
-        if len(others) == len(role.keyPermission):
+        places = _places_of(role.keyPermission, request.key, request.range_end)
+        if not places:
             raise PermissionNotGranted
-        self._set_permissions(role, others, batch)
+        for place in reversed(places):
+            del role.keyPermission[place]
+        self._put_role(role, batch)
         self._raise_revision(batch)
 
     # -- storing changes
@@ -413,9 +423,15 @@ class AuthState:
         return copy
 
     def _known_role(self, name: str) -> pb.Role:
+        """A copy to modify and store, because protobuf never frees what is deleted from a message.
+
+        Its permissions are sorted by key. Those of one key stay in the order in which they were granted, as in etcd.
+        """
         known = self._roles.get(name)
         if known is None:
             raise RoleNotFound
+        if name not in self._sorted_roles:
+            return pb.Role(name=known.name, keyPermission=sorted(known.keyPermission, key=_key_of))
         copy = pb.Role()
         copy.CopyFrom(known)
         return copy
@@ -424,11 +440,6 @@ class AuthState:
         del user.roles[:]
         user.roles.extend(sorted(roles, key=str.encode))
         self._put_user(user, batch)
-
-    def _set_permissions(self, role: pb.Role, permissions: Iterable[pb.Permission], batch: WriteBatch) -> None:
-        """Sorted by key; permissions of the same key stay in the order in which they were granted, as in etcd."""
-        ordered = sorted(permissions, key=lambda each: each.key)
-        self._put_role(pb.Role(name=role.name, keyPermission=ordered), batch)
 
     def _put_user(self, user: pb.User, batch: WriteBatch) -> None:
         self._replace_user(user.name.decode(), user)
@@ -446,7 +457,10 @@ class AuthState:
                 self._holders.setdefault(role, set()).add(name)
 
     def _put_role(self, role: pb.Role, batch: WriteBatch) -> None:
-        self._roles[role.name.decode()] = role
+        """The record is etcd's, and has the whole role. So each change copies and encodes all of its permissions."""
+        name = role.name.decode()
+        self._roles[name] = role
+        self._sorted_roles.add(name)
         batch.put(ROLES_BUCKET, role.name, role.SerializeToString())
 
     def _raise_revision(self, batch: WriteBatch) -> None:
@@ -464,8 +478,11 @@ def _kept(hashed: str) -> bytes:
         raise NoPasswordUser from None
 
 
-def _same_range(permission: pb.Permission, key: bytes, range_end: bytes) -> bool:
-    return permission.key == key and permission.range_end == range_end
+def _places_of(permissions: Sequence[pb.Permission], key: bytes, range_end: bytes) -> list[int]:
+    """Where sorted permissions have this range. A role from etcd may have it more than once."""
+    first = bisect_left(permissions, key, key=_key_of)
+    end = bisect_right(permissions, key, key=_key_of)
+    return [place for place in range(first, end) if permissions[place].range_end == range_end]
 
 
 def _in_order(names: Iterable[str]) -> list[str]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import random
 from base64 import b64encode
 from typing import Any
 
@@ -10,6 +11,7 @@ import pytest
 from trimaran.api import errors
 from trimaran.api import messages as pb
 from trimaran.api.policy import Action, Verb
+from trimaran.mvcc.batch import WriteBatch
 from trimaran.state.auth import BUCKET, MEMBER, NOBODY, ROLES_BUCKET, USERS_BUCKET, AuthState, Who
 from trimaran.state.entry import Kind, encode_entry
 from trimaran.state.machine import ApplyResult, Machine
@@ -197,6 +199,42 @@ def test_a_permission_on_the_same_range_takes_the_place_of_the_first(bench: Benc
     bench.role("r", permission(READ, b"k", b"l"), permission(READ, b"k"), permission(WRITE, b"k", b"l"))
     kept = pb.AuthRoleGetResponse.FromString(bench.auth.role_body("r")).perm
     assert [(each.key, each.range_end, each.permType) for each in kept] == [(b"k", b"l", WRITE), (b"k", b"", READ)]
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_changes_of_a_loaded_role_in_any_order_store_it_sorted(seed: int) -> None:
+    """Members of earlier releases sort the whole role at each change, and must store the same bytes."""
+    chance = random.Random(seed)
+    ranges = [(b"%d" % key, end) for key in range(6) for end in (b"", b"y", b"z")]
+    expected = [permission(READ, *each) for each in chance.choices(ranges, k=12)]
+    auth, batch = AuthState(), WriteBatch()
+    auth.load([], [], [(b"r", pb.Role(name=b"r", keyPermission=expected).SerializeToString())])
+    for _ in range(100):
+        key, end = chance.choice(ranges)
+        same = [each for each in expected if (each.key, each.range_end) == (key, end)]
+        if same and chance.random() < 0.5:
+            revocation = pb.AuthRoleRevokePermissionRequest(role="r", key=key, range_end=end)
+            auth.apply(Kind.ROLE_REVOKE_PERMISSION, revocation.SerializeToString(), batch)
+            expected = [each for each in expected if each not in same]
+        else:
+            granted = permission(chance.choice([READ, WRITE]), key, end)
+            grant = pb.AuthRoleGrantPermissionRequest(name="r", perm=granted)
+            auth.apply(Kind.ROLE_GRANT_PERMISSION, grant.SerializeToString(), batch)
+            if same:
+                same[0].permType = granted.permType
+            else:
+                expected.append(granted)
+        expected.sort(key=lambda each: each.key)
+        assert batch.pairs["authRoles"][b"r"] == pb.Role(name=b"r", keyPermission=expected).SerializeToString()
+
+
+@pytest.mark.source
+def test_grant_visits_few_permissions_of_a_large_role(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
+    bench.role("r", *[permission(READ, b"%d" % number) for number in range(500)])
+    visited = []
+    monkeypatch.setattr("trimaran.state.auth._key_of", lambda each: visited.append(each) or each.key)
+    bench.do(Kind.ROLE_GRANT_PERMISSION, pb.AuthRoleGrantPermissionRequest(name="r", perm=permission(READ, b"25a")))
+    assert 0 < len(visited) <= 30
 
 
 def test_a_user_without_a_password_keeps_none(bench: Bench) -> None:
