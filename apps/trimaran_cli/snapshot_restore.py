@@ -13,7 +13,6 @@ from trimaran.hooks.storage import StorageError
 from trimaran.node import DEFAULT_NAME, ConfigError, NodeConfig
 from trimaran_backup.catalog import Target
 from trimaran_backup.errors import ArchiveError
-from trimaran_backup.starting import restore_if_needed
 from trimaran_cli.backup import names_archive, print_adopt_step, restore_point
 from trimaran_cli.into_log import target_directory
 from trimaran_cli.key_file_flag import key_file_flag
@@ -26,7 +25,6 @@ from trimaran_settings.build import by_scheme
 from trimaran_support.belongings import adopt
 from trimaran_tools.new_directory import check_target, mark_incomplete
 from trimaran_tools.ownership import keeping_owner
-from trimaran_tools.plaintext import require_encrypted
 from trimaran_tools.restore import run_restore
 from trimaran_tools.snapshot_file import RestoreError, keyring_of
 
@@ -118,6 +116,8 @@ def restore(
         # This comes before the target is marked or reserved. --if-needed runs unattended, also for a plain store whose
         # backup has a key, so it asks only if the archive records an encrypted store.
         if flags["encryption_key_file"] and not (plaintext or if_needed):
+            from trimaran_tools.plaintext import require_encrypted  # only now: it imports the whole server
+
             advice = "pass --wrappers encrypted --plugin-option wrapper.encrypted.key_file=FILE, or --plaintext"
             require_encrypted(NodeConfig(wrappers=flags["wrappers"]), Plugins(), file, advice)
         with target_directory(flags, reserves=True) as made:
@@ -174,6 +174,8 @@ def restore(
 
 
 def _restore_if_needed(url: str, config: NodeConfig, key_file: Path | None, *, plaintext: bool) -> None:
+    from trimaran_backup.starting import restore_if_needed  # only now: it imports the whole server and the client
+
     with keeping_owner(config.data_dir, config.wal_dir):
         found = restore_if_needed(url, config, Plugins(), key_file, plaintext=plaintext)
     click.echo(f"restored {config.data_dir}: revision {found.restored.revision}" if found else "nothing to restore")

@@ -166,6 +166,13 @@ def test_help_and_completion_load_no_command() -> None:
     assert [item.value for item in main.shell_complete(click.Context(main), "me")] == ["member"]
 
 
+def test_restore_loads_neither_the_server_nor_the_client() -> None:
+    unused = {"trimaran_server.lifecycle", "trimaran_client.client"}
+    code = f"import sys, trimaran_cli.snapshot_restore; print(sorted({unused} & sys.modules.keys()))"
+    found = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
+    assert found.stdout == "[]\n"
+
+
 def test_server_does_not_load_rich_but_leaves_it_importable() -> None:
     code = "import sys, trimaran_cli.serve; print('rich' in sys.modules); import rich; print(rich.__name__)"
     found = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
