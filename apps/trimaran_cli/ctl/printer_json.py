@@ -8,8 +8,10 @@ from __future__ import annotations
 
 import json
 from base64 import b64encode
+from functools import cache
 from typing import Any
 
+from google.protobuf.descriptor import Descriptor
 from google.protobuf.message import Message
 
 _BEYOND_ETCD = 1001
@@ -24,21 +26,26 @@ def json_text(value: Any) -> str:
 
 
 def message_value(message: Message) -> dict[str, Any]:
-    fields = {field.name: _value(value) for field, value in message.ListFields() if field.number < _BEYOND_ETCD}
-    ordered = {field.name: fields[field.name] for field in message.DESCRIPTOR.fields if field.name in fields}
-    return {"Response": ordered} if message.DESCRIPTOR.name == _UNION else ordered
+    descriptor = message.DESCRIPTOR
+    present = dict(message.ListFields())
+    fields = {name: _value(present[field]) for field, name in _printed_fields(descriptor) if field in present}
+    return {"Response": fields} if descriptor.name == _UNION else fields
+
+
+@cache
+def _printed_fields(descriptor: Descriptor) -> list[tuple[Any, str]]:
+    """With their names, in the order of the .proto, which is not always that of their numbers."""
+    return [(field, field.name) for field in descriptor.fields if field.number < _BEYOND_ETCD]
 
 
 def _value(value: Any) -> Any:
-    if isinstance(value, (str, bytes, Message, int, float)):
-        return _single(value)
-    return [_single(each) for each in value]
-
-
-def _single(value: Any) -> Any:
+    if isinstance(value, (int, str, float)):
+        return value
+    if isinstance(value, bytes):
+        return b64encode(value).decode()
     if isinstance(value, Message):
         return message_value(value)
-    return b64encode(value).decode() if isinstance(value, bytes) else value
+    return [_value(each) for each in value]
 
 
 def flat(header: Message, **fields: Any) -> dict[str, Any]:
