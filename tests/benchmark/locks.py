@@ -13,7 +13,14 @@ from tests.benchmark.local import server_of
 from tests.benchmark.local_load import repeat
 from trimaran import Delete, Get, Key, Put
 
-RATIOS = [("lock", "its bare requests"), ("lock", "put"), ("job", "put"), ("lock", "redis-py's lock")]
+RATIOS = [
+    ("lock", "its bare requests"),
+    ("lock", "put"),
+    ("job", "put"),
+    ("job from a backlog", "put"),
+    ("lock", "redis-py's lock"),
+]
+BACKLOG = 100
 
 
 def lock(store):
@@ -25,6 +32,14 @@ def job(queue):
     queue.enqueue(b"job")
     with queue.take():
         pass
+
+
+def backlog(queue):
+    for _ in range(BACKLOG):
+        queue.enqueue(b"job")
+    for _ in range(BACKLOG):
+        with queue.take():
+            pass
 
 
 def bare_requests(store, lease_id):
@@ -59,10 +74,13 @@ def measure(folder, rounds, seconds):
             "lock": partial(lock, store),
             "its bare requests": partial(bare_requests, store, lease.id),
             "job": partial(job, store.work_queue("queue")),
+            "job from a backlog": partial(backlog, store.work_queue("backlog")),
             "redis-py's lock": partial(lock, redis),
             "filelock": lock_file,
         }
         _, *found = ({name: _time_us(call, seconds) for name, call in calls.items()} for _ in range(rounds + 1))
+    for each in found:
+        each["job from a backlog"] /= BACKLOG
     times = {f"{name}, µs": median(each[name] for each in found) for name in calls}
     return times | {f"{a} / {b}": median(each[a] / each[b] for each in found) for a, b in RATIOS}
 

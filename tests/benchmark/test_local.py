@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.benchmark import locks
+from tests.benchmark import jobs, locks
 from tests.benchmark.local import one_round
 from tests.benchmark.local_stores import STORES
 from tests.servers import require_tool
@@ -22,3 +22,9 @@ def test_comparison_of_locks_has_every_ratio(tmp_path):
     require_tool("redis-server")
     found = locks.measure(tmp_path, 1, 0.05)
     assert all(found[" / ".join(pair)] > 0 for pair in locks.RATIOS)
+
+
+@pytest.mark.long
+def test_comparison_of_jobs_runs_every_queue(tmp_path):
+    found = jobs.measure(tmp_path, 1, 10, [2])
+    assert {name for (_, name), (rate,) in found.items() if rate > 0} == {*jobs.PAIRS, *jobs.PAIRS.values()}

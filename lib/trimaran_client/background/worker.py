@@ -64,6 +64,9 @@ class BaseWorker(ABC):
     async def _run_next(self) -> None:
         """Wait for work in `_while_idle`, and run it."""
 
+    async def _finish(self) -> None:  # noqa: B027  # optional
+        """Wait for what the last run has left in the background."""
+
     @property
     def drain_s(self) -> float:
         return drain_limit_s(self.stop_timeout_s) - in_progress().waited_s
@@ -80,9 +83,13 @@ class BaseWorker(ABC):
         self.request_stop()
         if self._running is None:
             self._whole.cancel()
-        elif not self._running.lost:
+        else:
+            self._interrupt(self._running)
+
+    def _interrupt(self, claim: InnerClaim) -> None:
+        if not claim.lost:
             LOG.warning("%s has not stopped in time (stop_timeout_s). %s", self._what, self._INTERRUPTED)
-            self._running.lose("it was stopped, or the client is closing")
+            claim.lose("it was stopped, or the client is closing")
 
     async def _work(self) -> None:
         """Give each run a new task, so that it inherits no context variable or cancellation from the previous one."""
@@ -92,6 +99,7 @@ class BaseWorker(ABC):
             while not self.is_stopping:
                 spawn(partial(self._turn, has_run := anyio.Event()), Context(), self.interrupt)
                 await has_run.wait()
+            await self._finish()
         finally:
             del self.life.workers[self]
             self.ended.set()

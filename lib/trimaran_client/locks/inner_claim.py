@@ -59,6 +59,8 @@ class InnerClaim:
         self.token_base = 0
         #: Whether the first attempt to delete its key has found it gone. A later one may find the first one's deletion.
         self.was_gone = False
+        #: A request other than `leave` deletes its key, and finds out itself whether that was gone before.
+        self.is_deleting_key = False
         #: If its client has closed without releasing it: when its lease ends, by `lease_expiry.now`.
         self.kept_until: float | None = None
         self._loss = Loss(lost_error, self._expired)
@@ -165,7 +167,7 @@ class InnerClaim:
             if self.is_leaving:
                 return
             text = await self._until_gone()
-            if not self.is_leaving:  # otherwise this client has deleted the key
+            if not (self.is_leaving or self.is_deleting_key):  # otherwise this client has deleted the key
                 self.lose(text)
 
     async def _until_gone(self) -> str:
@@ -269,12 +271,12 @@ class InnerClaim:
             if not self.left:
                 self.lose("its release may have been applied")
 
-    async def leave_directly(self, backend: Backend) -> bool:
+    async def leave_directly(self, backend: Backend, *ops: Op) -> bool:
         """Try once to delete the key, before the session closes. False if the claim is lost, or its lease ends anyway."""
         if self._loss.happened or not self._is_of_this_store or not self.session.can_pass_lease_on:
             return False
         self.move_to(State.RELEASING)
-        result = await backend.txn(Txn((self.held,), (Delete(self.key),)))
+        result = await backend.txn(Txn((self.held,), (Delete(self.key), *ops)))
         self.was_gone = not result.succeeded
         if self.was_gone:
             self.session.retire_lease()  # it may have been revoked

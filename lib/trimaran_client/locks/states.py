@@ -19,7 +19,7 @@ class State(Enum):
     HELD = auto()
     ACKNOWLEDGING = auto()
     ACK_FAILED = auto()  #: The end of the block must not acknowledge the job without that call's operations.
-    DONE = auto()  #: The job is deleted, but its claim still exists.
+    DONE = auto()  #: The job is deleted, but its claim may still exist.
     RELEASING = auto()  #: Its key may be gone, so `check` fails.
     RELEASED = auto()
 

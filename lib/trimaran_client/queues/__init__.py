@@ -8,6 +8,8 @@ priority_queue.py  a queue with priorities
 job_keys.py        where a work queue keeps its jobs
 enqueuing.py       adds a job exactly once
 front.py           reads the first jobs of a queue
+crowd.py           does that beside many running jobs
+candidates.py      passes the free jobs on to the next take
 stats.py           counts its jobs
 stored_job.py      the writes that finish or move a job
 finding.py         finds a job by its ID

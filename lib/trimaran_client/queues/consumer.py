@@ -1,4 +1,8 @@
-"""`queue.consume`: takes one job after another, and passes each to a function."""
+"""`queue.consume`: takes one job after another, and passes each to a function.
+
+Invariant: a job starts only when the previous one is acknowledged. In a backlog of short jobs, its claim is sent together with
+that acknowledgement, so that the store syncs both at once. They are separate requests, on separate leases.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +29,7 @@ from trimaran_client.life.timeouts import GRACE_S
 from trimaran_client.process.forking import Process
 from trimaran_client.process.log_relay import LOG
 from trimaran_client.queues.delivery import Delivery, Source
-from trimaran_client.queues.inner_job import JobLost
+from trimaran_client.queues.inner_job import InnerJob, JobLost
 from trimaran_client.queues.job import Job, inner_job
 from trimaran_client.queues.queue import QueueEmpty
 from trimaran_client.queues.stats import read_stats
@@ -56,6 +60,10 @@ class ConsumingWorker(BaseWorker):
         self._source = source
         self._adapt = adapt
         self._idle_timeout_s = idle_timeout_s
+        #: The acknowledgement that runs beside the next take, its job, and its error.
+        self._ack_task = Tasks()
+        self._acknowledging: InnerJob | None = None
+        self._ack_errors: list[ApiError] = []
         what = f"the consumer of {source.keys.name!r}"
         super().__init__(source.client.backend, function, what, source.keys.all, source.stop_timeout_s)
 
@@ -64,8 +72,16 @@ class ConsumingWorker(BaseWorker):
         if self._function.is_in_thread:  # it cannot be cancelled, so it is left behind
             self._whole.cancel()
 
+    def time_out(self) -> None:
+        super().time_out()
+        if self._acknowledging is not None:
+            self._interrupt(self._acknowledging)
+
+    async def _finish(self) -> None:
+        await self._ack_task.wait()
+
     async def _run_next(self) -> None:
-        delivery = Delivery(self._source, self._idle_timeout_s, self._doer)
+        delivery = Delivery(self._source, self._idle_timeout_s, self._doer, self._until_acknowledged)
         try:
             job = await self._while_idle(delivery.__aenter__)
         except (QueueEmpty, ApiError) as error:
@@ -88,22 +104,46 @@ class ConsumingWorker(BaseWorker):
             raise
         finally:
             try:
-                await delivery.__aexit__(None, failure, None)
-            except ApiError as error:
-                LOG.warning(
-                    "%s could not acknowledge a job, which runs again unless it was cancelled: %s", self._what, error
-                )
-                if not isinstance(error, JobLost):
-                    raise  # make the worker pause, because the job is available again immediately
+                if failure is None and not self.is_stopping and delivery.prepare_ack():
+                    self._acknowledging = self._running
+                    self._ack_task.start_soon(self._acknowledge, delivery)
+                else:
+                    await self._end(delivery, failure)
             finally:
                 self._running = None
                 failure = None  # its traceback may have this frame, and must not wait for the garbage collector
+
+    async def _end(self, delivery: Delivery, failure: BaseException | None) -> None:
+        try:
+            await delivery.__aexit__(None, failure, None)
+        except ApiError as error:
+            LOG.warning(
+                "%s could not acknowledge a job, which runs again unless it was cancelled: %s", self._what, error
+            )
+            if not isinstance(error, JobLost):
+                raise  # make the worker pause, because the job is available again immediately
+        finally:
+            failure = None  # as in `_run_next`
+
+    async def _acknowledge(self, delivery: Delivery) -> None:
+        try:
+            await self._end(delivery, None)
+        except ApiError as error:
+            self._ack_errors.append(error)
+        finally:
+            self._acknowledging = None
+
+    async def _until_acknowledged(self) -> None:
+        await self._ack_task.wait()
+        if self._ack_errors:
+            raise self._ack_errors.pop()
 
     async def _stop_if_finished(self, ending: QueueEmpty | ApiError) -> None:
         """After a take without a job. Other consumers may have been faster for the whole time, or an outage may be brief.
 
         An error that lasts ends the consumer, so that scripts under cron do not pile up.
         """
+        await self._until_acknowledged()
         try:
             if isinstance(ending, ApiError) and not is_outage(self.backend, ending):
                 raise ending
@@ -120,11 +160,11 @@ class ConsumingWorker(BaseWorker):
             self.request_stop()
 
     async def _call(self, job: Job) -> BaseException | None:
+        claim = inner_job(job)
         try:
-            async with Tasks() as tasks:
-                tasks.start_soon(self._warn_if_slow, job)
-                with anyio.move_on_after(self._patience_s) as waiting:
-                    await self._function.call(inner_job(job), self._adapt(job), may_leave_thread=True)
+            claim.session.start_soon(partial(self._warn_if_slow, job))
+            with anyio.move_on_after(self._patience_s) as waiting:
+                await self._function.call(claim, self._adapt(job), may_leave_thread=True)
             if waiting.cancelled_caught:
                 LOG.warning("%s continues without the thread that is still running job %s", self._what, job.id)
                 return TimeoutError("it took longer than time_limit_s")

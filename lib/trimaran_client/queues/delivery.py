@@ -3,8 +3,9 @@
 A new job wakes several idle consumers (idle_line.py), and each failed claim is a write. So a consumer that has lost a
 race pauses briefly whenever it wakes, until it gets a job.
 
-Invariants: a take reads the claims, any foreign keys before the jobs, and a fixed number of others, however many jobs wait
-or have failed. New jobs and retries that are due take turns by revision, so no clock can make one kind starve the other.
+Invariants: a take reads any foreign keys before the jobs, and a fixed number of others, however many jobs wait or have
+failed. It reads all claims only if they are few, or if a free job lies far before the last one (crowd.py).
+New jobs and retries that are due take turns by revision, so no clock can make one kind starve the other.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ from __future__ import annotations
 import heapq
 import math
 import operator
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 from types import TracebackType
@@ -43,6 +45,8 @@ from trimaran_client.locks.inner_session import InnerSession
 from trimaran_client.locks.session import SessionClient
 from trimaran_client.locks.states import State
 from trimaran_client.process.system import SYSTEM
+from trimaran_client.queues.candidates import FRESH_S, Candidates, Choice
+from trimaran_client.queues.crowd import read_behind_crowd
 from trimaran_client.queues.front import FrontReader, read_together
 from trimaran_client.queues.idle_line import IdleLine, IdlePlace
 from trimaran_client.queues.inner_job import InnerJob, JobPlace
@@ -56,12 +60,13 @@ _CANDIDATES: Final = 32
 #: The longest pause after a first lost race. It doubles with each further one, up to the maximum.
 _PAUSE_S = 0.05
 _PAUSE_S_MAX = 0.2
+_NO_CHOICE: Final = Choice([])
 
 
 class _Front(NamedTuple):
     """The next jobs to take. Others may become available after `revision`, or in `wait_s`."""
 
-    free: list[Waiting]
+    free: Choice
     revision: int
     wait_s: float
 
@@ -76,28 +81,42 @@ class Source(NamedTuple):
     stop_timeout_s: float | None
     time_limit_s: float | None
     idle_line: IdleLine
+    candidates: Candidates
     #: A take that gets no job leaves its pause here for the next.
     pauses_s: list[float]
 
 
 class Delivery(ClaimBlock[Job]):
-    """The result of `take`; can be entered once. Without a `doer`, it is for the task that enters it."""
+    """The result of `take`; can be entered once. Without a `doer`, it is for the task that enters it.
+
+    It awaits `before_start` once it has claimed a job, which it gives back if that raises.
+    """
 
     #: The job that it is claiming, or has delivered.
     _job: InnerJob | None = None
     #: The job for which it must open another session.
     _chosen: Waiting | None = None
+    #: What `_job` was the first of.
+    _choice = _NO_CHOICE
 
-    def __init__(self, source: Source, timeout_s: float | None, doer: Doer | None) -> None:
+    def __init__(
+        self,
+        source: Source,
+        timeout_s: float | None,
+        doer: Doer | None,
+        before_start: Callable[[], Awaitable[None]] | None = None,
+    ) -> None:
         super().__init__(source.client, source.ttl_s, timeout_s)
         self._source = source
         self._keys = source.keys
         self._name = source.keys.name
         self._doer = doer
+        self._before_start = before_start
         self._pause_s = 0.0
         with suppress(IndexError):  # checking for an empty list first would race with other threads
             self._pause_s = source.pauses_s.pop()
-        self._reader = FrontReader(source.keys, _CANDIDATES)
+        shortcut = partial(read_behind_crowd, source.keys, source.policy.delay_max_s)
+        self._reader = FrontReader(source.keys, _CANDIDATES, shortcut)
         self._lifetime = Lifetime("delivery", "queue.take()")
 
     @property
@@ -108,10 +127,10 @@ class Delivery(ClaimBlock[Job]):
     # -- entering
 
     async def enter_directly(self, session: InnerSession, backend: Backend) -> Job | None:
-        front = await self._front(backend)
-        if not front.free:
+        free = self._kept() or (await self._front(backend)).free
+        if not free.jobs:
             return None
-        job = await self._claim(session, backend, front.free[0])
+        job = await self._claim(session, backend, free)
         if job is None or job.state is not State.HELD:
             return None
         return self._deliver(job)
@@ -147,15 +166,18 @@ class Delivery(ClaimBlock[Job]):
         return Job(job)
 
     async def _take(self, deadline: float) -> InnerJob:
+        job = None
         if self.session is not None:  # resume a claim begun by `enter_directly`
-            job = await self._claim_one([])
-            if job is not None:
-                return job
+            job = await self._claim_one(_NO_CHOICE)
+        elif kept := self._kept():
+            job = await self._claim_one(kept)
+        if job is not None:
+            return job
         place = IdlePlace(self._source.idle_line, deadline)
         try:
             while True:
                 front = await self._front(self.client.backend)
-                if front.free:
+                if front.free.jobs:
                     await place.leave()
                     job = await self._claim_one(front.free)
                     if job is not None:
@@ -170,34 +192,45 @@ class Delivery(ClaimBlock[Job]):
 
     # -- finding the next job
 
+    @property
+    def _may_take(self) -> bool:
+        return self._life.may_take(cast(Doer, self._doer))
+
+    def _kept(self) -> Choice | None:
+        return self._source.candidates.take() if self._may_take else None
+
     async def _front(self, backend: Backend) -> _Front:
         keys = self._keys
+        began = SYSTEM.monotonic()
         delay_max_s = self._source.policy.delay_max_s
         # Retries beyond this may have been scheduled by a wrong clock. They are read apart, so no others hide them.
         too_late = SYSTEM.unix_time() + delay_max_s + CLOCK_SKEW_S
         ranges = keys.new_range, *keys.split(keys.retries, too_late), keys.delayed_range
         front = await self._reader.read(backend, ranges)
-        if self._doer and not self._life.may_take(self._doer):
-            return _Front([], front.revision, _PAUSE_S_MAX)
+        if not self._may_take:
+            return _Front(_NO_CHOICE, front.revision, _PAUSE_S_MAX)
         new, *timed = (part.free for part in front.parts)
         now = SYSTEM.unix_time()
         # A wait is limited, because the clock may jump meanwhile.
         waits_s = {job: min(job.wait_s(now, delay_max_s), CLOCK_POLL_S) for jobs in timed for job in jobs}
         due = sorted(job for job, wait_s in waits_s.items() if not wait_s)
-        return _Front(list(heapq.merge(new, due)), front.revision, min(waits_s.values(), default=math.inf))
+        wait_s = min(filter(None, waits_s.values()), default=math.inf)
+        free = Choice(list(heapq.merge(new, due)), began + min(FRESH_S, wait_s))
+        return _Front(free, front.revision, wait_s)
 
     async def _wait(self, front: _Front, place: IdlePlace, deadline: float) -> bool:
         """Wait until a job may be available. False if the deadline comes first."""
         due_at = anyio.current_time() + front.wait_s
         # A leader may wait here, inside a block for which a closing client waits in turn.
         with self._life.holders.until_closing():
-            if await place.rest(front.revision):
-                return True
+            await place.line_up(front.revision)
             with anyio.CancelScope(deadline=min(deadline, due_at)) as scope:
                 await self._until_changed(front.revision)
                 place.wake_ups += 1
-        if scope.cancelled_caught and deadline <= due_at:
-            return False
+            if scope.cancelled_caught and deadline <= due_at:
+                return False
+            if await place.rest():
+                return True
         if place.is_in_line:  # it yields to a consumer that has just had a job, which need not leave the line first
             self._pause_s = _PAUSE_S
         if self._pause_s:
@@ -220,8 +253,10 @@ class Delivery(ClaimBlock[Job]):
 
     # -- claiming it
 
-    async def _claim(self, session: InnerSession, backend: Backend, waiting: Waiting) -> InnerJob | None:
-        """None if the job needs a lease with another TTL. It is then `_chosen` for the next session."""
+    async def _claim(self, session: InnerSession, backend: Backend, free: Choice) -> InnerJob | None:
+        """Claim the first job. None if that needs a lease with another TTL. It is then `_chosen` for the next session."""
+        self._choice = free
+        waiting = free.jobs[0]
         notes = await self._notes(backend, waiting)
         ttl_s = lengthened_ttl_s(self._source.ttl_s, notes.abandonments)
         if ttl_s != self._ttl_s:
@@ -244,15 +279,15 @@ class Delivery(ClaimBlock[Job]):
             return Notes(exist=True, abandonments=Failure.decode(kv.value).abandonments)
         return Notes(exist=moved.count > 0)
 
-    async def _claim_one(self, free: list[Waiting]) -> InnerJob | None:
+    async def _claim_one(self, free: Choice) -> InnerJob | None:
         """Continue with the current claim, or try those jobs. None if other consumers have taken them all."""
         job = await self._claim_on_one_lease(free)
         while job is None and (chosen := self._chosen):
             self._chosen = None
-            job = await self._claim_on_one_lease([chosen])
+            job = await self._claim_on_one_lease(Choice([chosen]))
         return job
 
-    async def _claim_on_one_lease(self, free: list[Waiting]) -> InnerJob | None:
+    async def _claim_on_one_lease(self, free: Choice) -> InnerJob | None:
         # If the lease has expired already, the caller starts over.
         with suppress(LeaseNotFound), delaying_close(self.client.backend):
             session = await self.open_session()
@@ -267,7 +302,7 @@ class Delivery(ClaimBlock[Job]):
             await self._close(session, None)
         return None
 
-    async def _claim_in(self, session: InnerSession, free: list[Waiting]) -> InnerJob | None:
+    async def _claim_in(self, session: InnerSession, free: Choice) -> InnerJob | None:
         earlier = self.attempt
         self.attempt = NO_ATTEMPT
         await anyio.lowlevel.checkpoint_if_cancelled()
@@ -276,11 +311,13 @@ class Delivery(ClaimBlock[Job]):
         while True:
             job = self._job
             if job is None:
-                if not free or session.is_lost or left_s() <= GRACE_S:
+                if not free.jobs or session.is_lost or left_s() <= GRACE_S:
                     return None
-                if await self._claim(session, self.client.backend, free[0]) is None:
+                if await self._claim(session, self.client.backend, free) is None:
                     return None
             elif job.state is State.HELD:
+                if self._before_start:
+                    await self._before_start()
                 self._life.check_not_closing(cast(Doer, self._doer))  # the drain may be over
                 return job
             elif job.state is State.WAITING:  # an earlier delivery has abandoned it
@@ -290,14 +327,23 @@ class Delivery(ClaimBlock[Job]):
                     await job.leave()
             elif job.moved_to:
                 self._job = None
-                free = [job.moved_to]
+                free = Choice([job.moved_to])
             else:  # it must wait, has become a dead letter, or another consumer has it
                 front = await self._front(self.client.backend)
                 self._job = None
                 free = front.free
-                if not job.create_revision:  # it has lost the race
-                    SYSTEM.random.shuffle(free)
-                    self._pause_s = min(2 * self._pause_s or _PAUSE_S, _PAUSE_S_MAX)
+                if not job.create_revision:
+                    free = self._after_lost_race(free)
+
+    def _after_lost_race(self, free: Choice) -> Choice:
+        lost = self._choice
+        if (
+            lost.was_kept and not lost.is_shuffled
+        ):  # it may have gone long before, so there is no reason to leave the order
+            self._source.candidates.distrust()
+            return free
+        self._pause_s = min(2 * self._pause_s or _PAUSE_S, _PAUSE_S_MAX)
+        return free.shuffled()
 
     def _start_giving_back(self, session: InnerSession, error: BaseException) -> None:
         job = self._job
@@ -311,6 +357,7 @@ class Delivery(ClaimBlock[Job]):
     async def _give_back(self, session: InnerSession, job: InnerJob | None) -> None:
         """Give back a job whose attempt must not count. Closing the session ends even a claim that is applied late."""
         in_progress().work.pop(job, None)
+        self._source.candidates.drop()
         session.retire_lease()
         try:
             if job is not None and not job.left:
@@ -323,8 +370,19 @@ class Delivery(ClaimBlock[Job]):
 
     # -- exiting
 
+    def prepare_ack(self) -> bool:
+        """Its block has succeeded. Returns whether the next take has candidates. Can be repeated."""
+        job = cast(InnerJob, self._job)
+        choice = self._choice
+        self._choice = _NO_CHOICE
+        # The last job that it knows of leaves no receipt on a spare lease, so that an empty queue has no keys.
+        if job.state is State.HELD and (len(choice.jobs) > 1 or not job.session.can_pass_lease_on):
+            job.end_claim_with_ack()
+        return job.state in (State.HELD, State.DONE) and self._source.candidates.keep_rest(choice)
+
     async def exit_directly(self, backend: Backend) -> bool:
         job = cast(InnerJob, self._job)
+        self.prepare_ack()
         await job.ack_directly(backend)
         if job.state is not State.DONE:
             return False
@@ -347,6 +405,8 @@ class Delivery(ClaimBlock[Job]):
             try:
                 await self._settle(job, error)
             finally:
+                if not job.is_finished:  # it may be ahead of the kept jobs
+                    self._source.candidates.drop()
                 if not job.left:  # the revocation of its lease ends the claim
                     job.session.retire_lease()
                 job.end()
@@ -358,6 +418,8 @@ class Delivery(ClaimBlock[Job]):
 
     async def _settle(self, job: InnerJob, error: BaseException | None) -> None:
         """Acknowledge the job or have it retried. Only the lease of one that went well can be used again."""
+        if error is None:
+            self.prepare_ack()
         if error is None and job.state is State.HELD:
             await job.ack((), self.attempt.spent_s)
         else:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Final, NamedTuple, cast
 
 from trimaran_client.calls.backend import Backend
@@ -12,6 +12,8 @@ from trimaran_client.queues.job_keys import QueueKeys, Waiting
 
 #: The claims and the jobs are read together, which allows for this many unexpected claims.
 _CLAIMS_MARGIN: Final = 8
+#: With more claims than this, a reader first tries its shortcut.
+CROWD = 64
 
 
 async def read_together(backend: Backend, requests: Sequence[Get]) -> tuple[RangePage, ...]:
@@ -34,10 +36,15 @@ class Front(NamedTuple):
     revision: int
 
 
+#: Gets the last claims, in descending order. Returns None if all must be read.
+Shortcut = Callable[[Backend, RangePage], Awaitable[Front | None]]
+
+
 class FrontReader:
     """Finds at least `wanted` jobs without a claim in each range that has as many."""
 
-    def __init__(self, keys: QueueKeys, wanted: int) -> None:
+    def __init__(self, keys: QueueKeys, wanted: int, shortcut: Shortcut | None = None) -> None:
+        self._shortcut = shortcut
         self._keys = keys
         self._wanted = wanted
         #: How many keys of a page may turn out to be claimed, or not the queue's.
@@ -45,10 +52,19 @@ class FrontReader:
 
     async def read(self, backend: Backend, ranges: Sequence[tuple[bytes, bytes]], *others: Get) -> Front:
         keys = self._keys
+        shortcut = self._shortcut
         while True:
             reads = [Get(*each, self._skipped_max + self._wanted, keys_only=True) for each in ranges]
-            results = await read_together(backend, [Get(*keys.claim_range, keys_only=True), *reads, *others])
+            last_claims = Get(*keys.claim_range, CROWD if shortcut else 0, order="descend", keys_only=True)
+            results = await read_together(backend, [last_claims, *reads, *others])
             claims = results[0]
+            if shortcut and claims.more:
+                front = await shortcut(backend, claims)
+                if front is not None:
+                    return front
+                shortcut = None
+                self._skipped_max = max(self._skipped_max, claims.count + _CLAIMS_MARGIN)
+                continue
             pages = results[1 : 1 + len(ranges)]
             claimed = {kv.key.removeprefix(keys.claims) for kv in claims}
             parts = []

@@ -17,8 +17,8 @@ from trimaran.api.errors import ApiError
 from trimaran_client.background.worker import described
 from trimaran_client.calls.backend import Backend
 from trimaran_client.calls.outage import RETRY_S, is_outage, retry_during_outage
-from trimaran_client.data.requests import Get, Key, Op, Put, Txn
-from trimaran_client.data.values import RangePage, TxnResult
+from trimaran_client.data.requests import Delete, Get, Key, Op, Put, Txn
+from trimaran_client.data.values import KeyValue, PutResult, RangePage, TxnResult
 from trimaran_client.life.lifetime import NotOpen
 from trimaran_client.life.timeouts import CLEAN_UP_S, deadline, one_call
 from trimaran_client.locks.inner_claim import KEY_DELETED, InnerClaim
@@ -63,6 +63,7 @@ class InnerJob(InnerClaim):
         self.moved_to: Waiting | None = None
         #: The program may have skipped a part of the work because of a loss, without having asked for that.
         self.is_guarded = False
+        self.is_finished = False
         self._keys = place.queue
         self._place = place.waiting.key
         self._notes = place.notes
@@ -94,18 +95,20 @@ class InnerJob(InnerClaim):
     async def claim(self, backend: Backend) -> None:
         """Count an attempt, and read the job. It is released if another consumer was first, and waits if it needs `prepare`."""
         counter = self._attempts
-        count = Txn((Key(counter).exists,), (Put(counter, keep_value=True),), (Put(counter),))
-        result = await backend.txn(self._claiming(Get(counter), count, Get(counter), Get(self._place)))
+        count = Txn((Key(counter).exists,), (Put(counter, prev_kv=True, keep_value=True),), (Put(counter),))
+        result = await backend.txn(self._claiming(count, Get(self._place)))
         if not result.succeeded:
             self.move_to(State.RELEASED)
             return
-        before, (counted,), (kv,) = (each.kvs for each in result.results if isinstance(each, RangePage))
+        _, counting, (kv,) = cast("tuple[PutResult, TxnResult, RangePage]", result.results)
+        before = cast(PutResult, counting.results[0]).prev_kv or KeyValue(counter)
+        counted = KeyValue(counter, before.value, mod_revision=result.revision, version=before.version + 1)
         self._stored = StoredJob(self._keys, self._id, kv, counted, self._notes)
         self.value = kv.value
         self.attempt = self._stored.attempt
         self.token_base = result.token_base
         self.created(result.revision)
-        was_abandoned = any(each.mod_revision > kv.mod_revision for each in before)
+        was_abandoned = before.mod_revision > kv.mod_revision
         if self.attempt <= self._policy.attempts_max and not was_abandoned:
             self.move_to(State.HELD)
 
@@ -221,6 +224,10 @@ class InnerJob(InnerClaim):
         finally:
             self.move_to(State.ACK_FAILED)  # no effect if the ack succeeded
 
+    def end_claim_with_ack(self) -> None:
+        """Save a write at the end of its block: the acknowledgement deletes the claim, and leaves a receipt on the lease."""
+        self.is_deleting_key = True
+
     async def _ack_while_held(self, ops: tuple[Op, ...], spent_s: float) -> None:
         backend = self.session.client.backend
         with one_call(backend, f"acknowledging job {self.id}", spent_s), self.cancel_on_loss():
@@ -242,7 +249,7 @@ class InnerJob(InnerClaim):
             lost.add_note(f"a late acknowledgement has failed: {error}")
             return False
         if result.succeeded:
-            self.move_to(State.DONE)
+            self._finish()
             LOG.warning(
                 "job %s was finished only after it had been lost: perhaps its process %s", self.id, _WHY_LEASES_END
             )
@@ -259,15 +266,33 @@ class InnerJob(InnerClaim):
             self.move_to(State.HELD)  # no effect if the ack succeeded
 
     async def _send_ack(self, backend: Backend, ops: tuple[Op, ...]) -> bool:
-        writes = *self._stored.removal(), Put(self.key, DONE, keep_lease=True), *ops
-        result = await backend.txn(Txn((self.held, Key(self.key).value != DONE), writes, (Get(self.key),)))
+        mark = self.key
+        if self.is_deleting_key:
+            mark = self._keys.receipt(self.lease_id)
+            ops = (Delete(self.key),)
+        writes = *self._stored.removal(), Put(mark, DONE, self.lease_id), *ops
+        result = await backend.txn(Txn((self.held, Key(self.key).value != DONE), writes, (Get(mark),)))
         is_done = result.succeeded
         if not is_done:  # an earlier attempt may have been applied
             found = cast(RangePage, result.results[0]).kvs
-            is_done = any(kv.lease == self.lease_id and kv.value == DONE for kv in found)
+            is_done = any(map(self._is_own_mark, found))
         if is_done:
-            self.move_to(State.DONE)
+            self._finish()
         return is_done
+
+    def _is_own_mark(self, kv: KeyValue) -> bool:
+        """An older one is from the lease's previous job."""
+        return kv.lease == self.lease_id and kv.value == DONE and kv.mod_revision > self.create_revision
+
+    def _finish(self) -> None:
+        self.is_finished = True
+        self.move_to(State.DONE)
+
+    async def leave_directly(self, backend: Backend, *ops: Op) -> bool:
+        if self.is_deleting_key and not self._loss.happened:  # its acknowledgement has done that
+            self.end()
+            return True
+        return await super().leave_directly(backend, Delete(self._keys.receipt(self.lease_id)), *ops)
 
     # -- giving it back
 

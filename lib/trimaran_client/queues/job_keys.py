@@ -5,7 +5,8 @@
     {name}/delayed/{due}/{delay}/{id}   a new job with a delay. Kept apart, so that many of these cannot hide a retry.
     {name}/.dead/{id}                   a job that has used up its attempts.
     {name}/.errors/{id}                 why it did: a Failure.
-    {name}/claims/{id}                  exists while a consumer has the job, on a lease that has no other key.
+    {name}/claims/{id}                  exists while a consumer has the job, on a lease that has no other user.
+    {name}/.done-{lease}                a receipt, from an acknowledgement that also deletes the claim. It is on that lease.
     {name}/attempts/{id}                put with each claim, so its version, less its value if any, counts the deliveries.
     {name}/.moved/{id}                  a note on a job under `retries/`: its key, for finding.py.
     {name}/.failing/{id}                another: its last Failure.
@@ -34,7 +35,7 @@ from trimaran_client.data.requests import Delete, Op, Put
 from trimaran_client.data.values import KeyValue
 from trimaran_client.data.wall_clock import CLOCK_SKEW_S, DELAY_S_MAX
 
-#: The value of a claim after the acknowledgement. A consumer that has missed the response finds out from this.
+#: What an acknowledgement writes to the claim, or to the receipt. A consumer that has missed the response finds out from this.
 DONE: Final = b"done"
 _JOB_ID: Final = re.compile(JOB_ID)
 _TIMED: Final = re.compile(rb"(\d{16})/(\d+)/(" + JOB_ID + rb")")
@@ -178,6 +179,9 @@ class QueueKeys:
         """One of 256, so that a producer rarely makes another repeat its write."""
         random_digits = job_id.split(b"-")[1]
         return self.all + b".fences/" + random_digits[:2]
+
+    def receipt(self, lease_id: int) -> bytes:
+        return self.all + b".done-%x" % lease_id
 
     def once(self, key: bytes) -> bytes:
         """A hash, because the program's key may be long, or may look like that of a lock."""

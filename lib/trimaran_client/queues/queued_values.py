@@ -73,9 +73,11 @@ class QueuedValues:
                         is_deleting = False
                         if timeout_s is not None and left_s() <= GRACE_S:  # other consumers took every value so far
                             break
-                    elif not await place.rest(page.revision):
+                    else:
+                        await place.line_up(page.revision)
                         await until_put_under(self._client, self._prefix, page.revision + 1, ends_at)
                         place.wake_ups += 1
+                        await place.rest()
                     page = await self._read_first(partial(read_again, self._client))
         except CallTimeout as error:
             if is_deleting or timeout_s is None:  # QueueEmpty would promise that nothing was taken

@@ -23,6 +23,7 @@ from trimaran_client.life.closing import checked_stop_timeout
 from trimaran_client.life.timeouts import one_call
 from trimaran_client.locks.session import SessionClient
 from trimaran_client.process.system import SYSTEM
+from trimaran_client.queues.candidates import Candidates
 from trimaran_client.queues.consumer import Consumer, ConsumingWorker, JobForThread
 from trimaran_client.queues.delivery import Delivery, Source
 from trimaran_client.queues.enqueuing import Enqueuing, Once, producer_of
@@ -89,7 +90,7 @@ class WorkQueue(Named):
         limit_s = checked_stop_timeout(stop_timeout_s)
         policy = RetryPolicy.of(ttl_s, seconds(retry_delay_s), seconds(retry_delay_max_s), attempts_max)
         idle_line = IdleLine(client, self._keys.idle)
-        self._source = Source(client, self._keys, policy, ttl_s, limit_s, time_limit_s, idle_line, [])
+        self._source = Source(client, self._keys, policy, ttl_s, limit_s, time_limit_s, idle_line, Candidates(), [])
 
     def _shown_name(self) -> bytes:
         return self._keys.all[:-1]

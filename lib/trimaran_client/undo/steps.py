@@ -26,7 +26,7 @@ _PAGE_KEYS: Final = 1_000
 #: After this many lookups of single leases, the list of all leases is cheaper.
 _LOOKUPS_MAX: Final = 100
 _LEASES_CACHED_MAX: Final = 10_000
-_OF_A_CONSUMER: Final = re.compile(rb"/(claims/" + JOB_ID + rb"|\.idle/[0-9a-f]{16}-[0-9a-f]+)\Z")
+_OF_A_CONSUMER: Final = re.compile(rb"/(claims/" + JOB_ID + rb"|\.idle/[0-9a-f]{16}-[0-9a-f]+|\.done-[0-9a-f]+)\Z")
 #: How the key of a read-write lock, a barrier's waiter or a permit of release 0.9 ends.
 _NANOSECONDS: Final = re.compile(rb"/\d{16,}\Z")
 
