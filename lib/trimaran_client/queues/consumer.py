@@ -12,6 +12,7 @@ import re
 import threading
 from collections.abc import Callable
 from functools import partial
+from math import inf
 from typing import Any, Final
 
 import anyio.from_thread
@@ -64,6 +65,8 @@ class ConsumingWorker(BaseWorker):
         self._ack_task = Tasks()
         self._acknowledging: InnerJob | None = None
         self._ack_errors: list[ApiError] = []
+        #: A death during that acknowledgement costs the next job an attempt too, which must not be its last.
+        self._claims_early = source.policy.attempts_max == inf
         what = f"the consumer of {source.keys.name!r}"
         super().__init__(source.client.backend, function, what, source.keys.all, source.stop_timeout_s)
 
@@ -82,9 +85,14 @@ class ConsumingWorker(BaseWorker):
 
     async def _run_next(self) -> None:
         delivery = Delivery(self._source, self._idle_timeout_s, self._doer, self._until_acknowledged)
+        is_early = self._acknowledging is not None
         try:
             job = await self._while_idle(delivery.__aenter__)
         except (QueueEmpty, ApiError) as error:
+            if is_early and isinstance(error, ApiError) and not is_outage(self.backend, error):
+                self._claims_early = False  # a quota may allow only one lease or claim
+                await self._while_idle(self._until_acknowledged)
+                return
             if self._idle_timeout_s is None:
                 raise
             await self._while_idle(partial(self._stop_if_finished, error))
@@ -104,7 +112,9 @@ class ConsumingWorker(BaseWorker):
             raise
         finally:
             try:
-                if failure is None and not self.is_stopping and delivery.prepare_ack():
+                if failure is None:
+                    delivery.note_success()
+                if delivery.has_passed_jobs_on and self._claims_early and not self.is_stopping:
                     self._acknowledging = self._running
                     self._ack_task.start_soon(self._acknowledge, delivery)
                 else:

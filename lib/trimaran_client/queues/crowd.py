@@ -3,6 +3,9 @@
 Jobs are taken in the order of their IDs, so the free ones are usually among or behind the last claims. Counts show whether
 that is so: each claim belongs to one job that is due, so all other due jobs are free. If some of those are elsewhere, as
 after a consumer's death, the caller must read everything.
+
+For example, 1,000 claims and 1,005 due jobs leave five free ones. If five are found behind the last claims, those are all.
+A claim whose job was deleted by hand spoils that count until it ends, and can hide one job for that long.
 """
 
 from __future__ import annotations
@@ -18,7 +21,9 @@ from trimaran_client.queues.front import Front, Part
 from trimaran_client.queues.job_keys import QueueKeys
 
 
-async def read_behind_crowd(keys: QueueKeys, delay_max_s: float, backend: Backend, last: RangePage) -> Front | None:
+async def read_behind_crowd(
+    keys: QueueKeys, delay_max_s: float, backend: Backend, last: RangePage, *, may_be_empty: bool
+) -> Front | None:
     """`last` has the last claims. Returns the new jobs, and then parts with those that are not due; or None."""
     # Now and then everything is read, in case a foreign key spoils the counts. On average, that costs a page.
     if SYSTEM.random.random() * last.count < len(last):
@@ -46,6 +51,8 @@ async def read_behind_crowd(keys: QueueKeys, delay_max_s: float, backend: Backen
     free_here = jobs.count - len(jobs) + len(free)
     free_anywhere = all_new.count + all_retries.count + all_delayed.count - all_claims.count
     if claims.more or len(own) < len(jobs) or free_here != free_anywhere:
+        return None
+    if not (free or may_be_empty):
         return None
     timed = [Part([job for job in map(keys.waiting, page) if job], page.count) for page in later]
     if any(not job.wait_s(now, delay_max_s) for part in timed for job in part.free):  # it may have a claim

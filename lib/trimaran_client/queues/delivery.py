@@ -98,6 +98,9 @@ class Delivery(ClaimBlock[Job]):
     _chosen: Waiting | None = None
     #: What `_job` was the first of.
     _choice = _NO_CHOICE
+    _has_succeeded = False
+    #: Set by `note_success`: the next take has candidates.
+    has_passed_jobs_on = False
 
     def __init__(
         self,
@@ -115,7 +118,8 @@ class Delivery(ClaimBlock[Job]):
         self._pause_s = 0.0
         with suppress(IndexError):  # checking for an empty list first would race with other threads
             self._pause_s = source.pauses_s.pop()
-        shortcut = partial(read_behind_crowd, source.keys, source.policy.delay_max_s)
+        # QueueEmpty must not rest on the counts.
+        shortcut = partial(read_behind_crowd, source.keys, source.policy.delay_max_s, may_be_empty=timeout_s is None)
         self._reader = FrontReader(source.keys, _CANDIDATES, shortcut)
         self._lifetime = Lifetime("delivery", "queue.take()")
 
@@ -336,10 +340,9 @@ class Delivery(ClaimBlock[Job]):
                     free = self._after_lost_race(free)
 
     def _after_lost_race(self, free: Choice) -> Choice:
-        lost = self._choice
-        if (
-            lost.was_kept and not lost.is_shuffled
-        ):  # it may have gone long before, so there is no reason to leave the order
+        # A kept job may have gone long before, which is no reason to leave the queue's order.
+        was_stale = self._choice.was_kept and not self._choice.is_shuffled
+        if was_stale:
             self._source.candidates.distrust()
             return free
         self._pause_s = min(2 * self._pause_s or _PAUSE_S, _PAUSE_S_MAX)
@@ -370,23 +373,25 @@ class Delivery(ClaimBlock[Job]):
 
     # -- exiting
 
-    def prepare_ack(self) -> bool:
-        """Its block has succeeded. Returns whether the next take has candidates. Can be repeated."""
+    def note_success(self) -> None:
+        """Its block has ended without an exception. Only the first call counts."""
         job = cast(InnerJob, self._job)
-        choice = self._choice
-        self._choice = _NO_CHOICE
-        # The last job that it knows of leaves no receipt on a spare lease, so that an empty queue has no keys.
-        if job.state is State.HELD and (len(choice.jobs) > 1 or not job.session.can_pass_lease_on):
+        if self._has_succeeded or job.state not in (State.HELD, State.DONE):
+            return
+        self._has_succeeded = True
+        self.has_passed_jobs_on = self._source.candidates.keep_rest(self._choice)
+        # After the last job that it knows of, no receipt must stay on a spare lease.
+        may_leave_receipt = len(self._choice.jobs) > 1 or not job.session.can_pass_lease_on
+        if may_leave_receipt and job.state is State.HELD and not job.session.orphaned:
             job.end_claim_with_ack()
-        return job.state in (State.HELD, State.DONE) and self._source.candidates.keep_rest(choice)
 
     async def exit_directly(self, backend: Backend) -> bool:
         job = cast(InnerJob, self._job)
-        self.prepare_ack()
+        self.note_success()
         await job.ack_directly(backend)
-        if job.state is not State.DONE:
+        if not job.is_finished:
             return False
-        has_left = await job.leave_directly(backend)
+        has_left = await job.leave_finished(backend)
         if has_left:
             in_progress().work.pop(job, None)
         return has_left
@@ -419,13 +424,13 @@ class Delivery(ClaimBlock[Job]):
     async def _settle(self, job: InnerJob, error: BaseException | None) -> None:
         """Acknowledge the job or have it retried. Only the lease of one that went well can be used again."""
         if error is None:
-            self.prepare_ack()
+            self.note_success()
         if error is None and job.state is State.HELD:
-            await job.ack((), self.attempt.spent_s)
+            await job.ack_at_end(self.attempt.spent_s)
         else:
             await job.end_block(error)
-        if error is None and job.state is State.DONE:
-            await try_in_place(partial(job.leave_directly, self.client.backend))
+        if error is None and job.is_finished:
+            await try_in_place(partial(job.leave_finished, self.client.backend))
         else:
             job.session.retire_lease()
 

@@ -8,12 +8,13 @@ attempt that was counted after that key's last write was *abandoned*.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Final, NamedTuple, cast
 
 import anyio
 
-from trimaran.api.errors import ApiError
+from trimaran.api.errors import ApiError, NoSpace
 from trimaran_client.background.worker import described
 from trimaran_client.calls.backend import Backend
 from trimaran_client.calls.outage import RETRY_S, is_outage, retry_during_outage
@@ -68,6 +69,7 @@ class InnerJob(InnerClaim):
         self._place = place.waiting.key
         self._notes = place.notes
         self._policy = place.policy
+        self._receipt = place.queue.receipt(self.lease_id)
         self._attempts = place.queue.attempts + self._id
         #: The server refuses to move it, for example because that request is too large.
         self._is_stuck = False
@@ -82,7 +84,7 @@ class InnerJob(InnerClaim):
             self.check()
         if self.is_settled:
             raise NotOpen(f"job {self.id} has already been acknowledged, released or deferred")
-        if self.state is State.ACKNOWLEDGING:
+        if self.state is State.ACKNOWLEDGING or self.is_deleting_key:
             raise NotOpen(f"job {self.id} is already being acknowledged")
 
     def lose(self, text: str) -> None:
@@ -211,8 +213,17 @@ class InnerJob(InnerClaim):
 
     # -- acknowledging it
 
-    async def ack(self, ops: tuple[Op, ...] = (), spent_s: float = 0) -> None:
+    async def ack(self, ops: tuple[Op, ...]) -> None:
         self._check_unsettled()
+        await self._ack(ops, 0)
+
+    async def ack_at_end(self, spent_s: float) -> None:
+        """Its block has succeeded, and it is still held."""
+        if self._has_timed_out:
+            self.check()
+        await self._ack((), spent_s)
+
+    async def _ack(self, ops: tuple[Op, ...], spent_s: float) -> None:
         # A program that knows of the loss may have stopped early, and then expects another delivery.
         may_be_late = not (self.is_loss_known or self.is_guarded)
         self.move_to(State.ACKNOWLEDGING)
@@ -225,7 +236,7 @@ class InnerJob(InnerClaim):
             self.move_to(State.ACK_FAILED)  # no effect if the ack succeeded
 
     def end_claim_with_ack(self) -> None:
-        """Save a write at the end of its block: the acknowledgement deletes the claim, and leaves a receipt on the lease."""
+        """Save a write: the acknowledgement will delete the claim, and leave a receipt. Its block must have ended."""
         self.is_deleting_key = True
 
     async def _ack_while_held(self, ops: tuple[Op, ...], spent_s: float) -> None:
@@ -266,19 +277,24 @@ class InnerJob(InnerClaim):
             self.move_to(State.HELD)  # no effect if the ack succeeded
 
     async def _send_ack(self, backend: Backend, ops: tuple[Op, ...]) -> bool:
-        mark = self.key
         if self.is_deleting_key:
-            mark = self._keys.receipt(self.lease_id)
-            ops = (Delete(self.key),)
+            with suppress(NoSpace):  # a quota may refuse the receipt, which is a new key
+                return await self._write_ack(backend, self._receipt, (Delete(self.key), *ops))
+        return await self._write_ack(backend, self.key, ops)
+
+    async def _write_ack(self, backend: Backend, mark: bytes, ops: tuple[Op, ...]) -> bool:
         writes = *self._stored.removal(), Put(mark, DONE, self.lease_id), *ops
-        result = await backend.txn(Txn((self.held, Key(self.key).value != DONE), writes, (Get(mark),)))
-        is_done = result.succeeded
-        if not is_done:  # an earlier attempt may have been applied
-            found = cast(RangePage, result.results[0]).kvs
-            is_done = any(map(self._is_own_mark, found))
-        if is_done:
+        marks = (self.key, self._receipt) if self.is_deleting_key else (self.key,)
+        result = await backend.txn(Txn((self.held, Key(self.key).value != DONE), writes, tuple(map(Get, marks))))
+        written = [mark]
+        if not result.succeeded:  # an earlier attempt may have been applied
+            pages = cast("tuple[RangePage, ...]", result.results)
+            written = [kv.key for page in pages for kv in page if self._is_own_mark(kv)]
+        if written:
             self._finish()
-        return is_done
+        if self._receipt in written:
+            self.end()
+        return bool(written)
 
     def _is_own_mark(self, kv: KeyValue) -> bool:
         """An older one is from the lease's previous job."""
@@ -288,11 +304,9 @@ class InnerJob(InnerClaim):
         self.is_finished = True
         self.move_to(State.DONE)
 
-    async def leave_directly(self, backend: Backend, *ops: Op) -> bool:
-        if self.is_deleting_key and not self._loss.happened:  # its acknowledgement has done that
-            self.end()
-            return True
-        return await super().leave_directly(backend, Delete(self._keys.receipt(self.lease_id)), *ops)
+    async def leave_finished(self, backend: Backend) -> bool:
+        """Try once to delete what is left of a finished job on its lease. Returns whether its claim is gone."""
+        return self.left or await self.leave_directly(backend, Delete(self._receipt))
 
     # -- giving it back
 
@@ -323,7 +337,7 @@ class InnerJob(InnerClaim):
         if self.is_settled:
             return
         if error is None and self.state is State.HELD:
-            await self.ack()
+            await self.ack_at_end(0)
         elif error is None:  # the body has caught the error of its own `ack`
             self.check()
             await self._fail("its acknowledgement failed")
@@ -378,6 +392,8 @@ class InnerJob(InnerClaim):
         for preferred in alternatives[:-1]:
             try:
                 return await self.leave(last_ops=(preferred,))
+            except NoSpace:  # the write that fills a store may be applied all the same, and the next then does nothing
+                continue
             except ApiError as error:
                 if is_outage(self.backend, error) or not error.retry_safe:
                     raise

@@ -80,7 +80,7 @@ function isLock(kv) {
   if (!kv?.lease) return false;
   const key = atob(kv.key);
   const isPermit = /\/\d+--?[0-9a-f]+-of-[1-9]\d*$/.test(key) || (!kv.value && /\/\d{16,}$/.test(key));
-  const isConsumer = /\/(claims\/\d{20}-[0-9a-f]{8}(-\d+)?|\.idle\/[0-9a-f]{16}-[0-9a-f]+)$/.test(key);
+  const isConsumer = /\/(claims\/\d{20}-[0-9a-f]{8}(-\d+)?|\.idle\/[0-9a-f]{16}-[0-9a-f]+|\.done-[0-9a-f]+)$/.test(key);
   return key.endsWith(`/${BigInt(kv.lease).toString(16)}`) || isConsumer || isPermit;
 }
 

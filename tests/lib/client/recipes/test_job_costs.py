@@ -2,6 +2,7 @@
 
 from collections import Counter
 from contextlib import AsyncExitStack, suppress
+from functools import partial
 from random import Random
 
 import anyio
@@ -13,6 +14,7 @@ from trimaran.client import Client
 from trimaran.recipes import JobLost, QueueEmpty
 from trimaran_client.calls.backend import View
 from trimaran_client.data.requests import reads_only
+from trimaran_client.life.lifetime import NotOpen
 from trimaran_client.locks import spare_leases
 from trimaran_client.process.system import SYSTEM
 from trimaran_client.queues import delivery, front
@@ -157,7 +159,6 @@ async def test_consumer_claims_the_next_job_early_but_starts_it_only_after_the_a
         if ending == "succeeds":
             return await client.do(ack)
         if ending == "is refused":
-            has_ended.set()
             raise errors.PermissionDenied
         tasks.start_soon(consumer.stop)
         await until_keys(client, "q/claims/", 1)
@@ -166,12 +167,12 @@ async def test_consumer_claims_the_next_job_early_but_starts_it_only_after_the_a
 
     async def run(job):
         ran.append((job.value, job.attempt))
-        if len(ran) == 3:
+        if len(ran) == 3 + (ending == "is refused"):
             has_ended.set()
 
     async with client_of(end) as client, anyio.create_task_group() as tasks:
         observed, ran, has_ended = Observed(client.backend), [], anyio.Event()
-        queue, _ = await filled(Client(observed), 3, attempts_max=1)
+        queue, _ = await filled(Client(observed), 3)
         observed.on_ack = hold_ack
         consumer = queue.consume(run)
         await has_ended.wait()
@@ -179,10 +180,68 @@ async def test_consumer_claims_the_next_job_early_but_starts_it_only_after_the_a
         await consumer.stop()
         if ending == "succeeds":
             assert (ran, await queue.count()) == ([(b"0", 1), (b"1", 1), (b"2", 1)], 0)
+        elif ending == "is refused":
+            assert sorted(ran) == [(b"0", 1), (b"0", 2), (b"1", 1), (b"2", 1)]
         else:
             assert ran == [(b"0", 1)]
             async with queue.take() as job:
                 assert (job.value, job.attempt) == (b"1", 1)
+
+
+async def consumed(queue, function):
+    await queue.consume(function, idle_timeout_s=0).wait()
+    assert await queue.count() == 0
+
+
+async def test_consumer_claims_no_job_early_whose_attempts_are_limited(end):
+    async def send_slowly(ack):
+        claims.extend([len(await keys(client, "q/claims/")) for _ in range(5)])  # time for a claim
+        return await client.do(ack)
+
+    async with client_of(end) as client:
+        observed, claims = Observed(client.backend), []
+        queue, _ = await filled(Client(observed), 3, attempts_max=1)
+        observed.on_ack = send_slowly
+        await consumed(queue, lambda _job: None)
+        assert set(claims) == {1}
+
+
+async def test_acknowledgement_after_the_function_has_returned_is_refused(end):
+    async def run(job):
+        jobs.append(job)
+
+    async def send_after_another(ack):
+        with pytest.raises(NotOpen):
+            await jobs[-1].ack(Put("result"))
+        return await client.do(ack)
+
+    async with client_of(end) as client:
+        observed, jobs = Observed(client.backend), []
+        queue, _ = await filled(Client(observed), 3)
+        observed.on_ack = send_after_another
+        await consumed(queue, run)
+        assert (len(jobs), await client.get("result")) == (3, None)
+
+
+@pytest.mark.parametrize("refused", ["a receipt", "a second lease"])
+async def test_backlog_drains_under_a_quota_that_leaves_no_room_for_shortcuts(end, refused):
+    class Limited(Observed):
+        async def do(self, op, *, endpoint=None):
+            if refused == "a receipt" and is_ack(op) and any(b"/.done-" in each.key for each in op.success):
+                raise errors.NoSpace
+            return await super().do(op, endpoint=endpoint)
+
+        async def lease_grant(self, ttl_s, lease_id):
+            self.counts["grants"] += 1
+            if refused == "a second lease" and self.counts["grants"] > 1:
+                raise errors.NoSpace
+            return await self.inner.lease_grant(ttl_s, lease_id)
+
+    async with client_of(end) as client:
+        queue, _ = await filled(Client(Limited(client.backend)), 10)
+        ran = []
+        await consumed(queue, lambda job: ran.append(int(job.value)))
+        assert ran == list(range(10))
 
 
 # -- many running jobs
@@ -206,7 +265,11 @@ async def running(client, count):
 
 
 @pytest.mark.parametrize("waiting", [0, 1, 100])
-async def test_take_reads_no_more_beside_ten_times_as_many_running_jobs(end, small_crowds, waiting):
+async def test_take_reads_no_more_beside_ten_times_as_many_running_jobs(end, small_crowds, monkeypatch, waiting):
+    async def give_up(scope, *_arguments):
+        scope.cancel()
+        await anyio.sleep_forever()
+
     async with client_of(end) as opened:
         counts = []
         for count in (60, 600):
@@ -215,10 +278,11 @@ async def test_take_reads_no_more_beside_ten_times_as_many_running_jobs(end, sma
             observed = Observed(client.backend)
             queue, _ = await filled(Client(observed), waiting)
             await queue.enqueue(b"later", delay_s=LONG_S)
-            taken = []
-            with suppress(QueueEmpty):
-                taken.append(await finish_one(queue))
-            assert taken == [0][:waiting]
+            with anyio.CancelScope() as waits:
+                monkeypatch.setattr(delivery.Delivery, "_wait", partial(give_up, waits))
+                async with queue.take() as job:
+                    assert job.value == b"0"
+            assert waits.cancelled_caught == (not waiting)
             counts.append(observed.counts["keys"])
         assert counts[0] == counts[1]
 
@@ -232,6 +296,14 @@ async def test_job_among_many_running_ones_is_taken_first(end, small_crowds, is_
         if is_hidden:  # by the claim of an acknowledged job, which evens the counts
             await client.txn(success=[Delete(f"q/jobs/{ids[10]}"), Put(f"q/claims/{ids[10]}", b"done")])
         async with queue.take(timeout_s=0) as job:
+            assert job.id == ids[50]
+
+
+async def test_claim_without_a_job_does_not_make_a_queue_seem_empty(end, small_crowds):
+    async with client_of(end) as client:
+        ids = await running(client, 100)
+        await client.txn(success=[Delete(f"q/jobs/{ids[10]}"), Delete(f"q/claims/{ids[50]}")])
+        async with client.work_queue("q").take(timeout_s=0) as job:
             assert job.id == ids[50]
 
 
