@@ -32,9 +32,19 @@ def _status(side):
 
 
 def _restore(side):
-    with side.timed(with_tools=True):
-        side.run(*side.utl, "snapshot", "restore", side.folder / "snapshot", "--data-dir", side.folder / "restored")
-    shutil.rmtree(side.folder / "restored")
+    """Includes the first start, because either side may leave work for that."""
+    restored = side.new_server("restored")
+    identity = [each for each in restored.command if each.startswith(("--name=", "--initial-"))]
+    data_dir = restored.directory / "data"
+    try:
+        with side.timed(with_tools=True, others=[restored]):
+            side.run(*side.utl, "snapshot", "restore", side.folder / "snapshot", "--data-dir", data_dir, *identity)
+            restored.start()
+        with trimaran.connect_blocking(restored.url) as client:
+            assert client.get_prefix(PREFIX, count_only=True).count == len(side.keys)
+    finally:
+        restored.kill()
+        shutil.rmtree(restored.directory)
 
 
 def _start(end, side):
@@ -76,7 +86,7 @@ ROWS = [
     Row("`get --prefix -w json`", "command", lambda side: _long("get", "--prefix", PREFIX, "-w", "json", side=side)),
     Row("`snapshot save`", "command", _save),
     Row("`snapshot status`", "command", _status),
-    Row("`snapshot restore`", "command", _restore),
+    Row("`snapshot restore` and the first start", "command", _restore),
     Row("start after a stop", "server", partial(_start, servers.Server.stop)),
     Row("start after a crash", "server", partial(_start, servers.Server.kill)),
 ]
