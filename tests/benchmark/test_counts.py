@@ -10,7 +10,8 @@ SINCE_RECORDED_MAX = 1.05
 SINCE_RELEASE_MAX = 1.10
 #: Higher limits that were accepted since the last release, such as `("Put", "opcodes"): 1.13`. A release empties this.
 #: A key is a workload's name up to its first comma, and the name of a count.
-ACCEPTED = {}
+#: A blocking call looks up whether an async job makes it, and an enqueue is a transaction, so that it can be repeated.
+ACCEPTED = {("Calling thread", "c_calls"): 1.12}
 
 
 @pytest.mark.source  # compiled modules have no bytecode to count

@@ -15,7 +15,7 @@ from weakref import WeakKeyDictionary
 import trio
 
 from trimaran.clock import monotonic
-from trimaran_client.process.shared_loop import SharedRun, blocking_s_max
+from trimaran_client.process.shared_loop import CURRENT_RUN, SharedRun, blocking_s_max
 from trimaran_client.threads.crossing import Outcome, PortalCall, wait_any
 from trimaran_client.threads.portal import Portal
 
@@ -50,6 +50,8 @@ def losses() -> Losses:
 
 def may_be_lost() -> bool:
     """Whether this thread is in a `cancel_on_loss` block."""
+    if CURRENT_RUN.get() is None:  # every call passes here, so the usual case takes no detour
+        return bool(_THREAD.losses.outcomes)
     return bool(losses().outcomes)
 
 

@@ -32,7 +32,7 @@ class SharedRun:
     @staticmethod
     def here() -> SharedRun | None:
         """The run that is calling in the loop's thread. A thread that it starts inherits its variables, but blocks no one."""
-        run = _CURRENT.get()
+        run = CURRENT_RUN.get()
         if run is None or threading.current_thread() is not run._owner.thread:
             return None
         return run
@@ -46,7 +46,7 @@ class SharedRun:
             )
 
 
-_CURRENT: Final[ContextVar[SharedRun | None]] = ContextVar("CURRENT_RUN", default=None)
+CURRENT_RUN: Final[ContextVar[SharedRun | None]] = ContextVar("CURRENT_RUN", default=None)
 
 
 def blocking_s_max() -> float:
@@ -76,7 +76,7 @@ class SharedLoop:
 
     async def _as_run(self, call: Awaitable[object]) -> Caught:
         run = SharedRun(self)
-        _CURRENT.set(run)
+        CURRENT_RUN.set(run)
         self.runs.add(run)
         with Caught() as caught:
             caught.result = await call

@@ -41,9 +41,13 @@ class Candidates:
         #: Each take removes one before it adds one, so there are no more than takes at a time.
         self._kept: list[Choice] = []
         self._distrusted_until = -inf
+        #: A job has been acknowledged in a backlog, so a spare lease may have a receipt.
+        self.has_met_backlog = False
 
     def take(self) -> Choice | None:
-        with suppress(IndexError):  # checking for an empty list first would race with other threads
+        if not self._kept:
+            return None
+        with suppress(IndexError):  # another thread was faster
             choice = self._kept.pop()
             if SYSTEM.monotonic() < choice.fresh_until:
                 return choice
@@ -51,9 +55,12 @@ class Candidates:
 
     def keep_rest(self, choice: Choice) -> bool:
         """Its first job has succeeded. Returns whether others are kept."""
+        if len(choice.jobs) < 2:
+            return False
+        self.has_met_backlog = True
         now = SYSTEM.monotonic()
         is_trusted = choice.is_shuffled or now >= self._distrusted_until
-        if len(choice.jobs) < 2 or now >= choice.fresh_until or not is_trusted:
+        if now >= choice.fresh_until or not is_trusted:
             return False
         self._kept.append(Choice(choice.jobs[1:], choice.fresh_until, choice.is_shuffled, was_kept=True))
         return True

@@ -201,7 +201,8 @@ class Delivery(ClaimBlock[Job]):
         return self._life.may_take(cast(Doer, self._doer))
 
     def _kept(self) -> Choice | None:
-        return self._source.candidates.take() if self._may_take else None
+        kept = self._source.candidates.take()
+        return kept if kept and self._may_take else None
 
     async def _front(self, backend: Backend) -> _Front:
         keys = self._keys
@@ -391,10 +392,13 @@ class Delivery(ClaimBlock[Job]):
         await job.ack_directly(backend)
         if not job.is_finished:
             return False
-        has_left = await job.leave_finished(backend)
+        has_left = await self._leave_finished(job, backend)
         if has_left:
             in_progress().work.pop(job, None)
         return has_left
+
+    async def _leave_finished(self, job: InnerJob, backend: Backend) -> bool:
+        return await job.leave_finished(backend, may_have_receipt=self._source.candidates.has_met_backlog)
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
@@ -430,7 +434,7 @@ class Delivery(ClaimBlock[Job]):
         else:
             await job.end_block(error)
         if error is None and job.is_finished:
-            await try_in_place(partial(job.leave_finished, self.client.backend))
+            await try_in_place(partial(self._leave_finished, job, self.client.backend))
         else:
             job.session.retire_lease()
 

@@ -304,9 +304,12 @@ class InnerJob(InnerClaim):
         self.is_finished = True
         self.move_to(State.DONE)
 
-    async def leave_finished(self, backend: Backend) -> bool:
-        """Try once to delete what is left of a finished job on its lease. Returns whether its claim is gone."""
-        return self.left or await self.leave_directly(backend, Delete(self._receipt))
+    async def leave_finished(self, backend: Backend, *, may_have_receipt: bool) -> bool:
+        """Try once to delete what finished jobs have left on its lease. Returns whether its claim is gone."""
+        if self.left:
+            return True
+        ops = [Delete(self._receipt)] if may_have_receipt else []
+        return await self.leave_directly(backend, *ops)
 
     # -- giving it back
 

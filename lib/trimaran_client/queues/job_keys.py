@@ -28,7 +28,7 @@ import json
 import math
 import re
 from dataclasses import dataclass
-from typing import Final, NamedTuple, SupportsFloat
+from typing import Final, NamedTuple
 
 from trimaran_client.data.key_forms import JOB_ID
 from trimaran_client.data.requests import Delete, Op, Put
@@ -47,7 +47,7 @@ _GROWTH_MAX: Final = 64
 
 
 def check_delay(delay_s: float) -> None:
-    if not isinstance(delay_s, SupportsFloat):
+    if not hasattr(delay_s, "__float__"):
         raise TypeError(f"delay_s must be seconds or a timedelta, got {delay_s!r}")
     if not -math.inf < delay_s <= DELAY_S_MAX:
         raise ValueError(f"delay_s must be a finite number of seconds, at most {DELAY_S_MAX}, got {delay_s}")
