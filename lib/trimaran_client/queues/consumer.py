@@ -13,7 +13,7 @@ import threading
 from collections.abc import Callable
 from functools import partial
 from math import inf
-from typing import Any, Final
+from typing import Any, Final, cast
 
 import anyio.from_thread
 import anyio.lowlevel
@@ -37,6 +37,10 @@ from trimaran_client.queues.stats import read_stats
 
 #: A job that takes longer is logged.
 _SLOW_S: Final = 600
+
+
+class _AckFailed(Exception):
+    """Carries the error of the previous job's acknowledgement through a take, which must not treat it as its own."""
 
 
 class Consumer(Named, Handle):
@@ -84,6 +88,12 @@ class ConsumingWorker(BaseWorker):
         await self._ack_task.wait()
 
     async def _run_next(self) -> None:
+        try:
+            await self._take_and_run()
+        except _AckFailed as failed:
+            raise cast(ApiError, failed.__cause__) from None
+
+    async def _take_and_run(self) -> None:
         delivery = Delivery(self._source, self._idle_timeout_s, self._doer, self._until_acknowledged)
         is_early = self._acknowledging is not None
         try:
@@ -133,7 +143,7 @@ class ConsumingWorker(BaseWorker):
             if not isinstance(error, JobLost):
                 raise  # make the worker pause, because the job is available again immediately
         finally:
-            failure = None  # as in `_run_next`
+            failure = None  # as in `_take_and_run`
 
     async def _acknowledge(self, delivery: Delivery) -> None:
         try:
@@ -146,7 +156,7 @@ class ConsumingWorker(BaseWorker):
     async def _until_acknowledged(self) -> None:
         await self._ack_task.wait()
         if self._ack_errors:
-            raise self._ack_errors.pop()
+            raise _AckFailed from self._ack_errors.pop()
 
     async def _stop_if_finished(self, ending: QueueEmpty | ApiError) -> None:
         """After a take without a job. Other consumers may have been faster for the whole time, or an outage may be brief.
