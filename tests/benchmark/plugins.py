@@ -42,6 +42,7 @@ def deployments(folder: Path) -> dict[str, list[str]]:
     key = folder / "data.key"
     add_key = [sys.executable, "-m", "trimaran", "encryption", "add-key", str(key)]
     subprocess.run(add_key, check=True, capture_output=True, env=child_environment())
+    (folder / "archive").mkdir()
     return {
         "default": [],
         "policy, 10 rules": policy_flags(folder, 10),
