@@ -6,6 +6,7 @@ browser would also send a cookie to other users' ports on this machine.
 
 from __future__ import annotations
 
+import json
 import os
 import secrets
 from collections.abc import Sequence
@@ -17,12 +18,15 @@ import anyio
 import click
 import trio
 from google.protobuf.message import Message
+from google.protobuf.struct_pb2 import Struct
+from google.protobuf.wrappers_pb2 import StringValue
 
 from trimaran.api import messages as pb
 from trimaran.api.errors import ApiError, StatusCode, StatusError
 from trimaran.api.services import RPCS
 from trimaran.failures import reason_of
 from trimaran.file_status import is_dir
+from trimaran.hooks.pages import MENU_PATH, Page
 from trimaran_cli.ctl.calls import members_of
 from trimaran_cli.ctl.exits import Failed, bad_args
 from trimaran_cli.ctl.flags import Settings, command
@@ -32,6 +36,8 @@ from trimaran_client.remote.connecting import RemoteClient
 from trimaran_client.remote.endpoint import DIRECTORY_SOCKET
 from trimaran_console.files import FIELDS, PREFIX, read_pages
 from trimaran_console.read_only import is_read
+from trimaran_diagnostics.console_calls import CONSOLE, TASKS
+from trimaran_diagnostics.console_tasks import run_task
 from trimaran_etcd.gateway.mapping import Form, MappingError, form_of, parse
 from trimaran_etcd.gateway.routes import METRICS, SERVICES_PREFIX, paths
 from trimaran_etcd.gateway.statuses import error_body, http_status, stream_error
@@ -43,9 +49,17 @@ _LOOPBACK: Final = "127.0.0.1"
 _REQUEST_S: Final = 60.0
 _BODY_BYTES_MAX: Final = 64 << 20
 _WATCH: Final = "/etcdserverpb.Watch/Watch"
-_REPORTS: Final = ("/trimaran.Console/Health", "/trimaran.Console/Trends")
+#: The RPCs of services plugins that are forwarded, with their messages. All only read.
+_SERVICES: Final[dict[str, tuple[type[Message], type[Message]]]] = {
+    CONSOLE + "Health": (pb.DescribeRequest, pb.MemberDescription),
+    CONSOLE + "Trends": (pb.DescribeRequest, pb.MemberDescription),
+    "/trimaran.Authorization/CanI": (Struct, Struct),
+}
 #: {URL path: path of the RPC}
-_ROUTES: Final = {**paths(), **{SERVICES_PREFIX + path: path for path in _REPORTS}}
+_ROUTES: Final = {**paths(), **{SERVICES_PREFIX + path: path for path in _SERVICES}}
+#: {URL path: name}. They run here, so that they also work with the host of an earlier release.
+_TASKS: Final = {SERVICES_PREFIX + CONSOLE + name: name for name in TASKS}
+_NO_PLUGIN_VIEWS: Final = Page("application/json", b"[]", FIELDS)
 
 
 @command("console", words="DATA_DIR")
@@ -133,10 +147,11 @@ class _Exchange:
 class _Site:
     def __init__(self, client: RemoteClient, directory: str, port: int, *, write: bool) -> None:
         assert isinstance(client.backend, RemoteBackend)
+        self._client = client
         self._backend = client.backend
         self._socket = os.path.join(directory, DIRECTORY_SOCKET)
         self._write = write
-        self._pages = read_pages(write)
+        self._pages = {**read_pages(write), MENU_PATH: _NO_PLUGIN_VIEWS}
         self._hosts = [f"{host}:{port}".removesuffix(":80") for host in (_LOOPBACK, "localhost")]
         self._token = secrets.token_urlsafe(32)
         self.url = f"http://{_LOOPBACK}:{port}{PREFIX}?token={self._token}"
@@ -160,14 +175,27 @@ class _Site:
             raise StatusError(StatusCode.PERMISSION_DENIED, "the request is from or for another site")
         if page := self._pages.get(path):
             await exchange.send(page.body, page.content_type)
-        elif path != METRICS and path not in _ROUTES:
+        elif path != METRICS and path not in _ROUTES and path not in _TASKS:
             raise StatusError(StatusCode.NOT_FOUND, "Not Found")
         elif not secrets.compare_digest(headers.get("trimaran-console-token", "").encode(), self._token.encode()):
             raise StatusError(StatusCode.PERMISSION_DENIED, "open the address that `trimaran console` has printed")
         elif path == METRICS:
             await exchange.send(await self._metrics(), "text/plain")
+        elif path in _TASKS:
+            await self._run_task(_TASKS[path], exchange)
         else:
             await self._call(_ROUTES[path], headers.get("grpc-metadata-trimaran-member", ""), exchange)
+
+    def _check_may_write(self) -> None:
+        if not self._write:
+            raise StatusError(StatusCode.PERMISSION_DENIED, "to make changes, pass --write to `trimaran console`")
+
+    async def _run_task(self, name: str, exchange: _Exchange) -> None:
+        request = StringValue.FromString(form_of(StringValue).read(parse(await exchange.body())).SerializeToString())
+        only_reads = TASKS[name]
+        if not only_reads:
+            self._check_may_write()
+        await exchange.send(json.dumps({"json": await run_task(name, self._client, request.value)}).encode())
 
     async def _metrics(self) -> bytes:
         with socket_address(self._socket) as address:
@@ -186,8 +214,8 @@ class _Site:
         message = request.read(parse(body)).SerializeToString()
         if path.endswith(("/Authenticate", "/Revoke")):
             raise StatusError(StatusCode.PERMISSION_DENIED, "to log in, pass --user to `trimaran console`")
-        if not (self._write or path in _REPORTS or is_read(path, message)):
-            raise StatusError(StatusCode.PERMISSION_DENIED, "to make changes, pass --write to `trimaran console`")
+        if not (path in _SERVICES or is_read(path, message)):
+            self._check_may_write()
         data = await (self._ask(member, path, message) if member.isdecimal() else self._backend.call(path, message))
         await exchange.send(response.encode(data))
 
@@ -223,4 +251,4 @@ class _Site:
 
 
 def _message_types(path: str) -> tuple[type[Message], type[Message]]:
-    return (pb.DescribeRequest, pb.MemberDescription) if path in _REPORTS else (RPCS[path].request, RPCS[path].response)
+    return _SERVICES.get(path) or (RPCS[path].request, RPCS[path].response)

@@ -97,6 +97,8 @@ LIBRARIES = {
     "trimaran_etcd": {"trimaran_h2"},
     "trimaran_encrypted": {"trimaran_cipher"},
     "trimaran_backup": {"trimaran_cipher"},
+    # It runs the console's scans and reverts with the code that the command line uses.
+    "trimaran_diagnostics": {"trimaran_client"},
     "trimaran_django": {"trimaran_client", "trimaran_host", "trimaran_settings"},
     "trimaran_host": {
         "trimaran_backup", "trimaran_client", "trimaran_etcd", "trimaran_server", "trimaran_settings", "trimaran_tools",
@@ -338,7 +340,12 @@ def test_package_needs_each_of_its_libraries(package: str) -> None:
 def test_plugins_have_no_exemptions() -> None:
     plugins = {package for package in PACKAGES if folder_of(package) == "plugins"}
     assert not [insider for insider in INSIDERS if is_below(insider, plugins)]
-    assert plugins & LIBRARIES.keys() == {"trimaran_etcd", "trimaran_encrypted", "trimaran_backup"}
+    assert plugins & LIBRARIES.keys() == {
+        "trimaran_etcd",
+        "trimaran_encrypted",
+        "trimaran_backup",
+        "trimaran_diagnostics",
+    }
 
 
 def test_no_test_module_imports_another() -> None:

@@ -5,8 +5,8 @@ from __future__ import annotations
 from trimaran_cli.ctl.exits import bad_args
 from trimaran_cli.ctl.flags import Settings, command
 from trimaran_cli.ctl.ranges import key_bytes
-from trimaran_cli.ctl.recipe_scan import RecipeScan
 from trimaran_cli.ctl.rows import limit_option, list_rows
+from trimaran_client.recipes.scan import RecipeScan
 
 
 @command("locks", words="[PREFIX]")

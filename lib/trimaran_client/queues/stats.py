@@ -1,4 +1,4 @@
-"""Counts the jobs of a work queue by their state, in one request. The console's recipe-scan.js has the same rules."""
+"""Counts the jobs of a work queue by their state, in one request."""
 
 from __future__ import annotations
 

@@ -35,6 +35,7 @@ cache.py            a local copy of a prefix
 leasing_owned.py    the keys that a leasing client owns
 leasing_session.py  its lease
 leasing_kv.py       its reads and writes
+scan.py             finds locks, periodic jobs and queues by their keys
 snapshot.py         saves a snapshot as a file
 tracing.py          a span for each call
 """

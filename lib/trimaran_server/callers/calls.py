@@ -26,6 +26,7 @@ from trimaran_server.pipeline.streams import EndedStream
 _REPEATS_MAX: Final = 10
 _REVOKE: Final = "/etcdserverpb.Lease/LeaseRevoke"
 _WATCH: Final = "/etcdserverpb.Watch/Watch"
+_TIMES: Final = "/trimaran.History/Times"
 
 
 class Caller(NamedTuple):
@@ -84,7 +85,9 @@ class CallerCalls:
 def _only_reads(method: Method, request: bytes) -> bool:
     if method.client_streaming:
         return method.path == _WATCH
-    return method.read_only or (method.path in SPECS and SPECS[method.path].only_reads(request))
+    return (
+        method.read_only or method.path == _TIMES or (method.path in SPECS and SPECS[method.path].only_reads(request))
+    )
 
 
 class _CallerCall(OnBehalf):

@@ -69,7 +69,11 @@ def _parse(fields: Mapping[str, Any], address: str) -> tuple[Action, Principal |
 
 
 # Open to all: callers without any permission are the ones who most need to ask why.
-METHODS = (ServiceMethod(PATH, Struct, _can_i, access=Access.OPEN, on_learners=OnLearners.ALL),)
+METHODS = (
+    ServiceMethod(
+        PATH, Struct, _can_i, access=Access.OPEN, on_learners=OnLearners.ALL, response=Struct, read_only=True
+    ),
+)
 
 
 def _open(given: ServicesOptions) -> Sequence[ServiceMethod]:

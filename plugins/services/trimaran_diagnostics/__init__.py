@@ -11,6 +11,7 @@ from trimaran.api.call import Access, OnLearners
 from trimaran.hooks import hookimpl
 from trimaran.hooks.services import ServiceMethod, ServicesOptions, ServicesPlugin
 from trimaran_diagnostics import expiry
+from trimaran_diagnostics.console_calls import CONSOLE, task_methods
 from trimaran_diagnostics.describing import Descriptions
 from trimaran_diagnostics.health import Health
 from trimaran_diagnostics.leases import Leases
@@ -20,8 +21,6 @@ from trimaran_diagnostics.top import Top
 from trimaran_diagnostics.trends import Trends
 
 SERVICE: Final = "/trimaran.Diagnostics/"
-#: Only for the console of the same release.
-_CONSOLE: Final = "/trimaran.Console/"
 
 
 def _open(given: ServicesOptions) -> Sequence[ServiceMethod]:
@@ -49,8 +48,9 @@ def _open(given: ServicesOptions) -> Sequence[ServiceMethod]:
             ("Describe", pb.DescribeRequest, descriptions.handle),
         )
     ] + [
-        report(_CONSOLE + "Health", handle=Health(activity, descriptions).handle, access=Access.ROOT),
-        report(_CONSOLE + "Trends", handle=Trends(activity).handle, access=Access.USER),
+        report(CONSOLE + "Health", handle=Health(activity, descriptions).handle, access=Access.ROOT),
+        report(CONSOLE + "Trends", handle=Trends(activity).handle, access=Access.USER),
+        *task_methods(),
     ]
 
 

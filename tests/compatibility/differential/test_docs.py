@@ -8,6 +8,7 @@ from tests.build import REPOSITORY
 from tests.compatibility.differential.divergences import DIVERGENCES
 from tests.kernel.member.plain import PlainMember
 from trimaran.api.services import RPCS, SERVICES
+from trimaran_diagnostics.console_calls import CONSOLE, TASKS
 from trimaran_support.key_report import REENCRYPT_PATH, STATUS_PATH
 
 PAGE = (REPOSITORY / "docs" / "reference" / "compatibility.md").read_text()
@@ -20,7 +21,7 @@ def test_the_docs_list_exactly_the_known_divergences() -> None:
 
 
 def test_every_rpc_is_served_and_the_docs_name_the_services() -> None:
-    console = {"/trimaran.Console/Health", "/trimaran.Console/Trends"}
+    console = {CONSOLE + name for name in ("Health", "Trends", *TASKS)}
     served = {path for path, method in PlainMember().methods.items() if method.served}
     assert served == {*RPCS, *console, REENCRYPT_PATH, STATUS_PATH}
     named = re.findall(r"`([a-z][\w.]+\.[A-Z]\w+)`", PAGE.split("## The API")[1].split("\n## ")[0])

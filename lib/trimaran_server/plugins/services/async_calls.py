@@ -7,7 +7,8 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
-from typing import Any, TypeVar
+from importlib import import_module
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import trio
 from google.protobuf.message import Message
@@ -18,13 +19,14 @@ from trimaran.api.policy import Action, Explanation, Principal
 from trimaran.hooks.services import AsyncServiceCall, ServiceMethod, Waiting
 from trimaran.member.base.steps import Future
 from trimaran.runtime.base.waiting import run_steps
-from trimaran_client.client import Client
 from trimaran_server.callers.calls import Caller
-from trimaran_server.callers.clients import open_client
 from trimaran_server.node import Node
 from trimaran_server.pipeline.call import ServedCall
 from trimaran_server.pipeline.pipeline import Pipeline
 from trimaran_server.plugins.services.calls import HandlerCall, inherited_metadata
+
+if TYPE_CHECKING:
+    from trimaran_client.client import Client
 
 T = TypeVar("T")
 
@@ -65,9 +67,19 @@ class AsyncHandler:
     async def _handle(self, call: HandlerCall, request: Any) -> object:
         handle: Callable[..., Any] = self._method.handle
         caller = _caller_of(call.served)._replace(read_only=self._method.read_only)
-        async with open_client(self._node, self._pipeline, caller) as client:
+        async with (await _clients_module()).open_client(self._node, self._pipeline, caller) as client:
             async_call: AsyncServiceCall = _AsyncCall(call, client)
             return await handle(async_call, request)
+
+
+_imported: list[Any] = []
+
+
+async def _clients_module() -> Any:
+    """The client library is imported at the first call, because that would slow each start of a member."""
+    if not _imported:
+        _imported.append(await trio.to_thread.run_sync(import_module, "trimaran_server.callers.clients"))
+    return _imported[0]
 
 
 def _single(error: BaseException) -> Exception:

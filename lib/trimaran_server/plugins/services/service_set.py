@@ -32,7 +32,7 @@ class ServiceSet:
 def _as_generator(node: Node, pipeline: Pipeline, method: ServiceMethod) -> ServiceMethod:
     if not any(map(iscoroutinefunction, (method.handle, type(method.handle).__call__))):
         return method
-    from trimaran_server.plugins.services.async_calls import AsyncHandler  # imports the client, which few members need
+    from trimaran_server.plugins.services.async_calls import AsyncHandler
 
     return replace(method, handle=AsyncHandler(node, pipeline, method))
 

@@ -4,6 +4,7 @@ import { call, change } from "./api.js";
 import { button, h, hex, row, table } from "./dom.js";
 import { poll } from "./polling.js";
 import { guarded, guardedChange } from "./problem.js";
+import { refresh } from "./refresh.js";
 
 const PAUSE_MS = 2000;
 export const MEANINGS = {
@@ -20,7 +21,7 @@ export function alarms(place, { signal, write }) {
     const [{ alarms: active = [] }, { members = [] }] = await Promise.all([
       call("maintenance/alarm", {}, { signal }), call("cluster/member/list", {}, { signal })]);
     const names = new Map(members.map((member) => [member.ID, member.name]));
-    body.replaceChildren(active.length === 0
+    refresh(body, active.length === 0
       ? h("p", { class: "good", role: "status" }, "No alarms.")
       : table(`${active.length} active`, ["Alarm", "Member", "What it means", ""],
         active.map((alarm) => alarmRow(alarm, names))));
@@ -33,7 +34,7 @@ export function alarms(place, { signal, write }) {
       write ? button("Disarm", () => guardedChange(notice, "Disarm", `Alarm ${alarm.alarm} of ${hex(id)}`, async () => {
         await change("maintenance/alarm", { action: "DEACTIVATE", memberID: id, alarm: alarm.alarm });
         await load();
-      }), { class: "danger" }) : ""]);
+      }), { class: "danger" }) : ""], { "data-key": `${alarm.alarm} ${id}` });
   }
 
   poll(() => guarded(body, "Alarms", load), PAUSE_MS, signal);

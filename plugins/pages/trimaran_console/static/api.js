@@ -51,6 +51,7 @@ const WITHOUT_SECRET = "open the address that";
 const ADVICE = [
   [WITHOUT_SECRET, "The token in this page's address is missing or wrong. Each start of the command prints a new one."],
   ["required revision has been compacted", "That revision has been compacted: choose a newer revision. Older keys are in the backups: see docs/backup.md."],
+  ["history has been compacted", "Choose a newer revision. Older keys are in the backups: see docs/backup.md."],
   ["that time is ambiguous", "Choose one of those revisions instead: a key's history shows what each one changed."],
   ["future revision", "This member has not reached that revision: choose an older one, or see its lag in Members."],
   ["permission denied", "Log in as a user whose roles allow it: those of the policy file if the members have one, or else those in Users."],

@@ -10,6 +10,7 @@ const encoder = new TextEncoder();
 /** Control characters except tab and line feed; soft hyphens, zero widths, text direction, line separators, BOM, tags. */
 const UNSEEN = /[\u0000-\u0008\u000b-\u001f\u007f-\u009f\u00ad\u061c\u115f\u1160\u180e\u200b-\u200f\u2028-\u202f\u2060-\u206f\u3164\ufeff\ufff9-\ufffb]|[\u{e0000}-\u{e0fff}]/gu;
 const UNSEEN_OF_LINE = /[\t\n]|^\p{Zs}|\p{Zs}$/gu;
+const KEY_PART_BYTES = 100;
 
 export function fromBase64(text) {
   return Uint8Array.from(atob(text ?? ""), (char) => char.charCodeAt(0));
@@ -50,12 +51,12 @@ export function typed(text) {
   return joinAll(parts);
 }
 
-/** The bytes in the form that `typed` reads. */
-export function untyped(bytes) {
+/** The bytes in the form that `typed` reads. With `keepsLines`, a line feed in text stays one. */
+export function untyped(bytes, { keepsLines = false } = {}) {
   const text = asText(bytes);
   if (text === null) return Array.from(bytes, (octet) => `\\x${octet.toString(16).padStart(2, "0")}`).join("");
-  return text.replaceAll("\\", "\\\\").replaceAll("\n", "\\n").replaceAll("\t", "\\t").replaceAll("\r", "\\r")
-    .replace(/[\u0000-\u001f\u007f]/g, (char) => `\\x${char.charCodeAt(0).toString(16).padStart(2, "0")}`);
+  return text.replaceAll("\\", "\\\\").replaceAll("\n", keepsLines ? "\n" : "\\n").replaceAll("\t", "\\t").replaceAll("\r", "\\r")
+    .replace(/[\u0000-\u0009\u000b-\u001f\u007f]/g, (char) => `\\x${char.charCodeAt(0).toString(16).padStart(2, "0")}`);
 }
 
 export function join(...parts) {
@@ -107,6 +108,19 @@ export function shown(bytes, { line = false, bytes_max = 65536 } = {}) {
   if (part.length < bytes.length) span.append(h("span", { class: "escape" }, ` … of ${bytes.length} bytes`));
   if (bytes.length === 0) span.append(h("span", { class: "quiet" }, "empty"));
   return span;
+}
+
+/** A key's name. It wraps, and a very long one loses its middle, because names often differ only at their end. */
+export function shownKey(key) {
+  if (key.length <= 3 * KEY_PART_BYTES) return h("span", { class: "name" }, shown(key, { line: true }));
+  const head = cut(key, 2 * KEY_PART_BYTES);
+  const tail = key.subarray(cut(key, key.length - KEY_PART_BYTES).length);
+  return h("span", { class: "name" }, shown(head, { line: true }), h("span", { class: "escape" }, " … "), shown(tail, { line: true }));
+}
+
+/** The same for a dialog. */
+export function keyText(key) {
+  return shownKey(key).textContent;
 }
 
 /** Text as nodes in which every character is visible. */

@@ -1,6 +1,6 @@
 // Contact: every request to the member goes through here, so that none waits for ever for a frozen one.
 //
-// A request has no time limit of its own, because some rightly take long. Instead, a quick one is repeated (banner.js),
+// A request has no time limit of its own, because some rightly take long. Instead, a quick one is repeated (cluster.js),
 // and if nothing at all arrives meanwhile, every open request fails.
 
 const secret = new URLSearchParams(location.search).get("token");

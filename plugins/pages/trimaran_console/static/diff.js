@@ -10,21 +10,70 @@ const CELLS_MAX = 1_000_000;
 const LINES_SHOWN_MAX = 2000;
 const CONTEXT = 3;
 const OCTETS = 16;
+/** Of a longer line, only its changed part is shown, with this many characters around it. */
+const LINE_MAX = 300;
+const AROUND = 60;
 
 export function diff(from, to) {
   const text = asText(from) !== null && asText(to) !== null;
   const lines = edits(lined(from, text), lined(to, text));
   if (lines.every(([kind]) => kind === "same")) return h("p", { class: "quiet" }, "The two values are the same.");
-  const relevant = folded(lines);
+  const relevant = withCounterparts(folded(lines));
   const items = relevant.slice(0, LINES_SHOWN_MAX).map(item);
   if (relevant.length > LINES_SHOWN_MAX) items.push(h("li", { class: "quiet" }, "… more lines are not shown"));
   return h("ol", { class: "diff", tabindex: "0", "aria-label": "Difference" }, items);
 }
 
-function item([kind, line]) {
+/** A run of removed lines that is followed by as many added ones has changed line by line. Each then gets the other's text. */
+function withCounterparts(lines) {
+  const runFrom = (start, kind) => {
+    let end = start;
+    while (lines[end]?.[0] === kind) end++;
+    return end - start;
+  };
+  for (let at = 0; at < lines.length;) {
+    const removed = runFrom(at, "removed");
+    if (removed && runFrom(at + removed, "added") === removed) {
+      for (let old = at; old < at + removed; old++) {
+        lines[old].push(lines[old + removed][1]);
+        lines[old + removed].push(lines[old][1]);
+      }
+    }
+    at += removed || 1;
+  }
+  return lines;
+}
+
+/** The line as nodes, with a mark on the part in which it differs from its counterpart. */
+function marked(line, counterpart) {
+  if (counterpart === undefined) return escaped(shortened(line));
+  const [own, other] = [[...line], [...counterpart]];
+  const [start, end] = commonEnds(own, other);
+  const [before, changed, after] = [own.slice(0, start), own.slice(start, own.length - end), own.slice(own.length - end)];
+  const isLong = own.length > LINE_MAX;
+  return [
+    escaped(isLong && start > AROUND ? `…${before.slice(-AROUND).join("")}` : before.join("")),
+    h("mark", {}, escaped(shortened(changed.join("")))),
+    escaped(isLong && end > AROUND ? `${after.slice(0, AROUND).join("")}…` : after.join(""))];
+}
+
+function shortened(text) {
+  return text.length > LINE_MAX ? `${text.slice(0, LINE_MAX - AROUND)} … ${text.slice(-AROUND)}`.toWellFormed() : text;
+}
+
+/** How many items two lists have in common at their start, and then at their end. */
+function commonEnds(from, to) {
+  let start = 0;
+  while (start < from.length && start < to.length && from[start] === to[start]) start++;
+  let end = 0;
+  while (end < from.length - start && end < to.length - start && from.at(-1 - end) === to.at(-1 - end)) end++;
+  return [start, end];
+}
+
+function item([kind, line, counterpart]) {
   const [mark, words] = { added: ["+", "added"], removed: ["−", "removed"], same: [" ", ""], gap: ["⋯", ""] }[kind];
   return h("li", { class: kind }, h("span", { class: "mark", "aria-label": words || null }, mark),
-    h("bdi", { class: "bytes", dir: "auto" }, escaped(line)));
+    h("bdi", { class: "bytes", dir: "auto" }, marked(line, counterpart)));
 }
 
 function lined(bytes, text) {
@@ -36,10 +85,7 @@ function lined(bytes, text) {
 
 /** [kind, line] for each line of both values. */
 function edits(from, to) {
-  let start = 0;
-  while (start < from.length && start < to.length && from[start] === to[start]) start++;
-  let end = 0;
-  while (end < from.length - start && end < to.length - start && from.at(-1 - end) === to.at(-1 - end)) end++;
+  const [start, end] = commonEnds(from, to);
   const same = (line) => ["same", line];
   const tail = end ? from.slice(-end) : [];
   const changed = between(from.slice(start, from.length - end), to.slice(start, to.length - end));

@@ -4,7 +4,8 @@
 export function h(tag, attributes = {}, ...children) {
   const element = document.createElement(tag);
   for (const [name, value] of Object.entries(attributes)) {
-    if (name.startsWith("on")) element.addEventListener(name.slice(2), value);
+    if (name === "onclick") element.onclick = value; // so that refresh.js can copy it
+    else if (name.startsWith("on")) element.addEventListener(name.slice(2), value);
     else if (value === true) element.setAttribute(name, "");
     else if (value !== false && value !== null && value !== undefined) element.setAttribute(name, String(value));
   }
@@ -16,6 +17,8 @@ export function h(tag, attributes = {}, ...children) {
 
 /** On a phone, a table with more columns shows each row as a block of labelled values. */
 const NARROW_COLUMNS_MAX = 3;
+/** A download starts asynchronously, so its URL must outlive the click. */
+const URL_LIFETIME_MS = 60_000;
 
 /** A table in a scrollable box. Columns are names, or {name, number: true}. `row` makes the rows. */
 export function table(caption, columns, rows) {
@@ -54,6 +57,13 @@ export function link(text, onclick, attributes = {}) {
 
 export function button(text, onclick, attributes = {}) {
   return h("button", { type: "button", onclick, ...attributes }, text);
+}
+
+/** Offers the parts as a file. */
+export function download(name, parts, type) {
+  const url = URL.createObjectURL(new Blob(parts, { type }));
+  h("a", { href: url, download: name }).click();
+  setTimeout(() => URL.revokeObjectURL(url), URL_LIFETIME_MS);
 }
 
 /** 1234567 as 1,234,567. Accepts the API's strings for 64-bit numbers. */

@@ -1,13 +1,11 @@
 // Export: downloads keys with their values as one JSON file, in the format of a Range response.
 
-import { h } from "./dom.js";
+import { download } from "./dom.js";
 import { refusal } from "./problem.js";
 import { matcher, scan } from "./search.js";
 
 /** The file is built in the browser's memory. */
 const LIMIT_MIB = 256;
-/** The download starts asynchronously, so its URL must outlive the click. */
-const URL_LIFETIME_MS = 60_000;
 
 /** Download the keys under `prefix` that match `query`, at one revision. Resolves to their number. */
 export async function exportKeys(prefix, revision, query, signal) {
@@ -26,8 +24,6 @@ export async function exportKeys(prefix, revision, query, signal) {
     }
   }
   const head = `{"header":{"revision":"${read}"},"count":"${lines.length}","kvs":[`;
-  const url = URL.createObjectURL(new Blob([head, ...lines, "\n]}\n"], { type: "application/json" }));
-  h("a", { href: url, download: `keys-revision-${read}.json` }).click();
-  setTimeout(() => URL.revokeObjectURL(url), URL_LIFETIME_MS);
+  download(`keys-revision-${read}.json`, [head, ...lines, "\n]}\n"], "application/json");
   return lines.length;
 }

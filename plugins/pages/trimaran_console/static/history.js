@@ -20,29 +20,6 @@ export async function oldestRevision(key, signal) {
   return 1n;
 }
 
-/**
- * The keys of a range, in base64, that were deleted after a revision, and before `end` if that is given.
- * Resolves to {deleted, hasGap}: whether some of that history is compacted.
- */
-export async function deletedSince(range, revision, signal, end = Infinity) {
-  const deleted = new Set();
-  // From the revision itself, because a watch of a future revision gets no progress response.
-  for (let start = revision; ;) {
-    let compacted;
-    for await (const message of watched({ ...range, filters: ["NOPUT"] }, start, signal)) {
-      if (message.canceled && !message.compact_revision) throw new ApiError(7, message.cancel_reason || "watch refused");
-      compacted = message.compact_revision;
-      if (compacted) break;
-      if (!message.created && !message.events) return { deleted, hasGap: start > revision + 1n };
-      for (const { kv } of message.events ?? []) {
-        if (BigInt(kv.mod_revision) > revision && BigInt(kv.mod_revision) < end) deleted.add(kv.key);
-      }
-    }
-    if (!compacted) throw new ApiError(14, "the watch ended early");
-    start = BigInt(compacted);
-  }
-}
-
 /** The known history of a key. `more` is true until the oldest revision is reached. */
 export class History {
   constructor(key, newest) {

@@ -9,7 +9,7 @@ const ALL = new Uint8Array();
 /** The first of the user's prefixes that it may read; empty if it may read all keys, or none is known. */
 export async function homePrefix(user) {
   if (!await isDenied(ALL)) return ALL;
-  for (const prefix of await candidates(user || await callerName())) {
+  for (const prefix of await candidates(user)) {
     if (!await isDenied(prefix)) return prefix;
   }
   return ALL;
@@ -31,8 +31,8 @@ async function candidates(user) {
   return [...prefixes, new TextEncoder().encode(`${user}/`)];
 }
 
-/** The name in the browser's certificate. */
-async function callerName() {
+/** The name in the browser's certificate, or that of `trimaran console --user`. */
+export async function callerName() {
   const { fields } = await optional(call("services/trimaran.Authorization/CanI", { fields: { verb: { string_value: "call" } } }));
   return fields?.user?.string_value ?? "";
 }

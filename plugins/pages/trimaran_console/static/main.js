@@ -2,22 +2,26 @@
 
 import { ApiError, PERMISSION_DENIED, call, logOut, whenLoggedOut } from "./api.js";
 import { alarms } from "./alarms.js";
-import { watchHealth } from "./banner.js";
+import { showTroubles } from "./banner.js";
+import { followCluster } from "./cluster.js";
 import { promptly } from "./contact.js";
 import { button, counted, h } from "./dom.js";
-import { homePrefix } from "./home.js";
+import { isDrafting, mayLeaveDraft } from "./drafts.js";
+import { callerName, homePrefix } from "./home.js";
 import { keys } from "./keys.js";
 import { leases } from "./leases.js";
 import { loginForm } from "./login.js";
 import { members } from "./members.js";
 import { overview } from "./overview.js";
 import { pluginViews } from "./plugins.js";
+import { pause } from "./polling.js";
 import { endFailures, problem, refusal, showFailure, showUnhandled } from "./problem.js";
 import { recipes } from "./recipes.js";
-import { currentRoute, remember } from "./route.js";
+import { refresh } from "./refresh.js";
+import { currentRoute, forgetRoute, remember, restoreRoute } from "./route.js";
 import { top } from "./top.js";
 import { users } from "./users.js";
-import { watch } from "./watch.js";
+import { forgetWatch, watch } from "./watch.js";
 
 /** Each view: a function (place, context) that fills its place and runs until context.signal. */
 const VIEWS = { overview, top, members, keys, watch, leases, recipes, users, alarms };
@@ -25,6 +29,8 @@ const TITLES = {
   overview: "Overview", top: "Top", members: "Members", keys: "Keys", watch: "Watch", leases: "Leases", recipes: "Locks and jobs",
   users: "Users", alarms: "Alarms",
 };
+
+const RETRY_MS = 2000;
 
 const main = document.querySelector("#main");
 const nav = document.querySelector("#views");
@@ -37,11 +43,15 @@ const write = document.documentElement.dataset.write === "yes";
 let running = new AbortController();
 let session = new AbortController();
 let user = "";
+/** The view with a draft whose user was logged out by the member. It returns if the same user logs in. */
+let suspended = null;
+let hasLoggedOut = false;
 /** The prefix that views open on. */
 let home = new Uint8Array();
 
 /** Go to a view. `given` are its URL parameters, such as {key} for keys. */
 function show(name, given = {}) {
+  if (!mayLeaveDraft()) return;
   remember(name, given);
   render(name, given);
 }
@@ -60,30 +70,49 @@ function render(name, given) {
   VIEWS[name](place, { signal: running.signal, write, show, user, home, given });
 }
 
-async function begin(name) {
+/** `login` is the name from the login form; empty if none was needed. */
+async function begin(login) {
+  const name = login || await promptly(callerName());
   home = await promptly(homePrefix(name));
+  const resumed = name === user ? suspended : null;
+  suspended = null;
   user = name;
+  if (hasLoggedOut) forgetRoute(); // Back may have returned to the last user's address
+  hasLoggedOut = false;
   session = new AbortController();
+  followCluster(session.signal);
   notice.hidden = true;
   nav.hidden = false;
   nav.replaceChildren(...Object.keys(VIEWS).map((name) =>
     button(TITLES[name], () => show(name), { "data-view": name })));
   nav.querySelector('[data-view="alarms"]').append(badge);
   who.replaceChildren(write ? "may write" : "read-only", user ? ` · ${user} ` : "",
-    user ? button("Log out", leave) : "");
+    login ? button("Log out", leave) : "");
   if (!Object.hasOwn(VIEWS, currentRoute().view)) remember(home.length ? "keys" : "overview", {}, { replace: true });
-  followUrl();
-  watchHealth(notice, badge, session.signal);
+  if (resumed) {
+    main.replaceChildren(resumed);
+  } else {
+    running.abort();
+    followUrl();
+  }
+  showTroubles(notice, badge, session.signal);
 }
 
 function followUrl() {
   const { view, parameters } = currentRoute();
-  if (Object.hasOwn(VIEWS, view) && !nav.hidden) render(view, parameters);
+  if (!Object.hasOwn(VIEWS, view) || nav.hidden) return;
+  if (mayLeaveDraft()) {
+    remember(view, parameters, { replace: true });
+    render(view, parameters);
+  } else {
+    restoreRoute();
+  }
 }
 
 function askWho(error) {
   session.abort();
-  running.abort();
+  if (error && isDrafting()) suspended = main.firstChild;
+  else running.abort();
   nav.hidden = true;
   who.replaceChildren();
   notice.hidden = true;
@@ -92,8 +121,13 @@ function askWho(error) {
 }
 
 async function leave() {
+  if (!mayLeaveDraft()) return;
   const revoking = promptly(logOut());
   askWho();
+  hasLoggedOut = true;
+  forgetRoute();
+  forgetWatch();
+  sessionStorage.clear();
   try {
     const { length } = await revoking;
     if (length) throw new Error(`${counted(length, "member")} did not confirm it`);
@@ -107,6 +141,10 @@ whenLoggedOut((error) => {
   if (!nav.hidden) askWho(error);
 });
 window.addEventListener("hashchange", followUrl);
+document.querySelector(".skip").onclick = (event) => {
+  event.preventDefault(); // the link would replace the route
+  main.focus();
+};
 showUnhandled();
 
 async function addPluginViews() {
@@ -121,19 +159,20 @@ async function addPluginViews() {
 
 /** Asks for a login only if the member refuses a call without one. Authorizers may do that while `auth enable` is off. */
 async function start() {
-  try {
-    await promptly(addPluginViews());
-    const { enabled } = await call("auth/status");
-    await call("cluster/member/list").catch((error) => {
-      if (enabled || error.needsLogin || error.code === PERMISSION_DENIED) throw error;
-    });
-    await begin("");
-  } catch (error) {
-    if (error.code === 0 || error.isAddressRefused) {
-      main.replaceChildren(problem(error), button("Try again", start));
-    } else {
-      askWho();
+  main.replaceChildren(h("p", { class: "quiet" }, "Connecting…"));
+  for (;;) {
+    try {
+      await promptly(addPluginViews());
+      await promptly(call("cluster/member/list")); // it needs no leader
+      await begin("");
+      return;
+    } catch (error) {
+      const isRefusal = error.needsLogin || error.code === PERMISSION_DENIED;
+      if (isRefusal && !error.isAddressRefused) askWho();
+      else refresh(main, problem(error), error.isOutage ? h("p", { class: "quiet" }, "The console keeps retrying.") : null);
+      if (!error.isOutage) return;
     }
+    await pause(RETRY_MS, session.signal);
   }
 }
 

@@ -1,13 +1,13 @@
 // Overview: the cluster's health, and charts of the last minutes: requests, latency, size, lag, watches, leases, leader changes.
 
-import { call } from "./api.js";
 import { chart } from "./charts.js";
-import { count, counted, h, hex, size } from "./dom.js";
+import { cluster, leaderSentence, nameOf, onCluster } from "./cluster.js";
+import { count, counted, h, size } from "./dom.js";
 import { health } from "./health.js";
-import { status, withoutLeader } from "./members.js";
 import { earlierMetrics, quantile, readMetrics, total } from "./metrics.js";
 import { pause, poll } from "./polling.js";
 import { guarded } from "./problem.js";
+import { refresh } from "./refresh.js";
 import { BYTES, COUNT, RATE, SECONDS } from "./units.js";
 
 const PAUSE_MS = 2000;
@@ -24,14 +24,20 @@ const DURATION = "trimaran_request_duration_seconds";
 
 export function overview(place, { signal }) {
   const body = h("div", {}, h("p", { class: "quiet" }, "Reading…"));
-  place.append(health(signal), body);
+  const leader = h("p", { id: "leader", role: "status" });
+  let latest = null;
+  const drawLeader = () => refresh(leader, cluster.members ? leaderSentence() : null, latest && !cluster.error ? contents(latest) : null);
+  place.append(health(signal), leader, body);
+  onCluster(drawLeader, signal);
   let opening = true;
   poll(() => guarded(body, "Overview", async () => {
     if (opening) await addEarlier(signal);
     opening = false;
-    readings.push(await read(signal));
+    latest = await read(signal);
+    readings.push(latest);
     while (readings.at(-1).at - readings[0].at > KEPT_MS) readings.shift();
-    body.replaceChildren(leaderLine(readings.at(-1)), h("div", { class: "charts" }, charts()));
+    drawLeader();
+    refresh(body, h("div", { class: "charts" }, charts()));
   }), PAUSE_MS, signal);
 }
 
@@ -48,22 +54,16 @@ async function addEarlier(signal) {
 }
 
 async function read(signal) {
-  const [metrics, { members = [], header }] = await Promise.all([readMetrics(signal), call("cluster/member/list", {}, { signal })]);
-  const [at, time] = [performance.now(), Date.now()];
-  const statuses = await Promise.all(members.map((member) => status(member, signal)));
-  const commit = Math.max(...statuses.map((each) => Number(each.raftIndex ?? 0)));
-  const lags = Object.fromEntries(members.map((member, at) =>
-    [member.name || hex(member.ID), statuses[at].error ? null : commit - Number(statuses[at].raftAppliedIndex ?? 0)]));
-  const own = statuses[members.findIndex((member) => member.ID === header.member_id)] ?? {};
-  const leader = members.find((member) => member.ID === own.leader);
-  return { at, time, metrics, lags, hasStatus: !own.error, leader: leader && (leader.name || hex(leader.ID)) };
+  const metrics = await readMetrics(signal);
+  const members = cluster.members ?? [];
+  const commit = Math.max(...members.map(({ status }) => Number(status?.raftIndex ?? 0)));
+  const lags = members.map((member) => [nameOf(member), member.status ? commit - Number(member.status.raftAppliedIndex ?? 0) : null]);
+  return { at: performance.now(), time: Date.now(), metrics, lags: Object.fromEntries(lags) };
 }
 
-function leaderLine({ leader, hasStatus, metrics }) {
-  const summary = leader ? ["Leader is ", h("strong", {}, leader), "."] : withoutLeader(hasStatus);
+function contents({ metrics }) {
   const keys = counted(total(metrics, "etcd_debugging_mvcc_keys_total"), "key");
-  const revision = count(total(metrics, "etcd_debugging_mvcc_current_revision"));
-  return h("p", { id: "leader", role: "status" }, summary, ` ${keys} at revision ${revision}.`);
+  return ` ${keys} at revision ${count(total(metrics, "etcd_debugging_mvcc_current_revision"))}.`;
 }
 
 /** A value for each reading. Values that need two readings are missing for the first. */

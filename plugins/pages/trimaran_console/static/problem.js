@@ -46,7 +46,7 @@ const pending = new Set();
 
 /**
  * `guarded` for a change of `subject`. A second click is ignored meanwhile, because it would conflict with the first.
- * If the user has left `place`, what it has to say appears above the view.
+ * `place` is beside its button. If the user has left that, what it has to say appears above the view.
  */
 export async function guardedChange(place, doing, subject, act) {
   const heading = h("p", {}, subject);
@@ -57,6 +57,7 @@ export async function guardedChange(place, doing, subject, act) {
   pending.add(name);
   await guarded(place, doing, act);
   pending.delete(name);
+  if (place.isConnected) (place.querySelector("p") ?? place).scrollIntoView({ block: "nearest" });
   if (place.isConnected || !place.hasChildNodes()) return;
   for (const each of place.querySelectorAll("button")) each.remove(); // they would refresh a view that is gone
   report(h("div", {}, heading, place));

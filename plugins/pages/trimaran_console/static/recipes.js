@@ -1,116 +1,109 @@
 // Locks and jobs: locks and elections, periodic jobs, queues, failing jobs and dead letters. It scans only on request, and never polls.
+//
+// The member does the scan, with the code of `trimaran list`. Names, labels, errors and values arrive in base64.
 
-import { PERMISSION_DENIED, call } from "./api.js";
-import { asText, shown, typed, untyped } from "./bytes.js";
-import { clockTime, count, counted, h, leaseId, row, table } from "./dom.js";
-import { guarded } from "./problem.js";
-import { RecipeScan } from "./recipe-scan.js";
-import { fragment } from "./route.js";
+import { fromBase64, keyText, shown, toBase64 } from "./bytes.js";
+import { inMember } from "./diagnostics.js";
+import { button, clockTime, count, counted, h, row, table } from "./dom.js";
+import { lineField } from "./fields.js";
+import { guarded, guardedChange } from "./problem.js";
+import { refresh } from "./refresh.js";
+import { fragment, remember } from "./route.js";
 import { formatTime } from "./times.js";
 
-/** The next time of a schedule that has ended. */
-const NEVER_S = Date.UTC(9999, 0) / 1000;
-/** A row costs up to two calls. */
-const ROWS_MAX = 100;
 const ERROR_BYTES_MAX = 2000;
-const YEAR_10000_S = 253_402_300_800;
 const COLOURS = { holder: "good", succeeded: "good", interrupted: "warn", failed: "bad", damaged: "bad" };
 
-const line = (bytes) => shown(bytes, { line: true, bytes_max: 120 });
-const bytesOf = (name) => Uint8Array.from(name, (char) => char.charCodeAt(0));
-const named = (name) => line(bytesOf(name));
-const keyLink = (key, content) => h("a", { href: fragment("keys", { key: bytesOf(key) }) }, content);
-const text = (string) => (string ? line(new TextEncoder().encode(string)) : "");
-const time = (second) => (second === null || second >= NEVER_S ? "" : h("time", {}, formatTime(Math.floor(second))));
+const line = (base64, bytes_max = 120) => shown(fromBase64(base64), { line: true, bytes_max });
+const optional = (base64, bytes_max) => (base64 ? line(base64, bytes_max) : "");
+const time = (text) => (text ? h("time", {}, formatTime(Date.parse(text) / 1000)) : "");
 const status = (word) => h("span", { class: COLOURS[word] }, word);
 const numbers = (...names) => names.map((name) => ({ name, number: true }));
+const failureCells = ({ attempts, error }) => [{ number: String(attempts ?? "") }, optional(error, ERROR_BYTES_MAX)];
 
-export function recipes(place, { signal, show, home, given: { prefix = home } }) {
-  const field = h("input", { name: "prefix", value: untyped(prefix), spellcheck: "false", autocomplete: "off" });
-  const results = h("div", { class: "recipes" }, h("p", { class: "quiet" }, "Reading the keys…"));
+export function recipes(place, { signal, write, home, given: { prefix = home } }) {
+  const field = lineField("prefix", "Prefix", prefix);
+  const summary = h("div", {});
+  const results = h("div", { class: "recipes" });
+  let loading = new AbortController();
+
+  async function load() {
+    loading.abort();
+    loading = new AbortController();
+    summary.replaceChildren(h("p", { class: "quiet" }, "Reading the keys…"));
+    await guarded(summary, "Scan of this prefix", async () => {
+      const request = { prefix: toBase64(field.read()) };
+      const found = await inMember("Recipes", request, AbortSignal.any([signal, loading.signal])).catch((error) => {
+        if (error.name !== "AbortError") results.replaceChildren();
+        throw error;
+      });
+      summary.replaceChildren(summaryOf(found));
+      refresh(results, tables(found, write));
+    });
+  }
+
   function onsubmit(event) {
     event.preventDefault();
-    show("recipes", { prefix: typed(field.value) });
-    document.querySelector("input[name=prefix]").focus();
+    remember("recipes", { prefix: field.read() });
+    load();
   }
-  place.append(h("form", { onsubmit }, h("label", { class: "wide" }, "Prefix", field), h("button", { type: "submit" }, "Refresh")), results);
-  guarded(results, "Scan of this prefix", async () => {
-    const found = new RecipeScan(signal);
-    await found.read(prefix);
-    results.replaceChildren(summary(found), ...await tables(found, await tokenBase(signal)));
-  });
+
+  place.append(h("form", { onsubmit }, field.elements, h("button", { type: "submit" }, "Refresh")), summary, results);
+  load();
 }
 
-function summary({ scanned, revision, stoppedAt }) {
-  return h("p", { class: stoppedAt ? "warn" : "quiet", role: "status" },
-    `Scanned ${counted(scanned, "key")} at revision ${revision}, at ${clockTime()}.`,
-    stoppedAt && [" The keys after ", named(stoppedAt), " were not read: enter a longer prefix, or use trimaran list."]);
+function summaryOf({ revision, stopped_at }) {
+  return h("p", { class: stopped_at ? "warn" : "quiet", role: "status" }, `Scanned at revision ${revision}, at ${clockTime()}.`,
+    stopped_at && [" The keys after ", line(stopped_at), " were not read: enter a longer prefix, or use trimaran list."]);
 }
 
-/** A fencing token is this plus its key's create revision. Only trimaran's own calls report it. Null if they are denied. */
-async function tokenBase(signal) {
-  try {
-    const { header } = await call("history/times", {}, { signal });
-    return BigInt(header.token_base ?? 0);
-  } catch (error) {
-    if (error.code === PERMISSION_DENIED) return null;
-    throw error;
+function tables(found, write) {
+  const keyLink = (key, content) => h("a", { href: fragment("keys", { key: fromBase64(key), revision: found.revision }) }, content);
+
+  function section(title, columns, items, cells) {
+    const rows = items.slice(0, found.rows_max).map((item) =>
+      row([line(item.name), ...cells(item)], { "data-key": [item.name, item.kind, item.id, item.token, item.key].join(" ") }));
+    const caption = items.length > rows.length ? `${title}: the first ${counted(rows.length, "row")}` : title;
+    return h("div", { "data-key": title }, rows.length ? table(caption, columns, rows) : h("p", { class: "quiet" }, `${title}: none found.`));
   }
-}
 
-function tables(found, base) {
-  const tokenCell = (revision) => ({ number: base === null ? "" : String(base + BigInt(revision)) });
-  return Promise.all([
-    section("Locks, semaphores and elections", ["Name", "Role", "Label", "Lease", ...numbers("Token")], found.claims,
-      async (claim) => [status(await found.holds(claim) ? "holder" : "waiter"),
-        line(await found.value(claim.key)), leaseId(claim.lease), tokenCell(claim.token)]),
-    blockers(found),
-    section("Read-write locks, whose oldest entries hold them", ["Name", ...numbers("Place"), "Lease", ...numbers("Token")],
-      found.permits, ({ place, lease, token }) => [{ number: place }, leaseId(lease), tokenCell(token)]),
+  const blockers = new Map(found.locks.filter(({ blocked_by }) => blocked_by).map(({ name, blocked_by }) => [name, blocked_by]));
+  return [
+    section("Locks, semaphores and elections", ["Name", "Kind", "Role", "Label", "Lease", ...numbers("Token")], found.locks,
+      (claim) => [claim.kind, status(claim.role), line(claim.label), claim.lease, { number: claim.token }]),
+    h("div", {}, [...blockers].map(([name, key]) => h("p", { class: "warn" }, line(name), " waits for the older key ", keyLink(key, line(key)), "."))),
     section("Periodic jobs", ["Name", "State", "Started", "Ended", "Next", "Label", "Error"], found.periodic,
-      async ({ key }) => runCells(await found.value(key), (await found.holder(key)).token)),
-    section("Queues", ["Name", "Kind", ...numbers("Ready", "Scheduled", "Running", "Failing", "Dead", "Age (s)")], found.queues, (queue) => {
-      const counts = [queue.ready, queue.scheduled, queue.running, queue.failing, queue.dead];
-      const atLeast = found.isCut(queue.name) ? "≥ " : "";
-      return [queue.kind, ...counts.map((each) => ({ number: `${atLeast}${count(each)}` })), { number: queue.age_s === null ? "" : count(queue.age_s) }];
-    }),
-    section("Failing jobs", ["Queue", "ID", ...numbers("Attempts"), "Last error"], found.failing,
-      async (job) => [job.id, ...failureCells(await found.failure(job, ".failing"))]),
-    section("Dead letters", ["Queue", "ID", "Value", ...numbers("Attempts"), "Last error"], found.deadLetters,
-      async (letter) => [letter.id, keyLink(letter.key, line(await found.value(letter.key))), ...failureCells(await found.failure(letter))]),
-  ]);
+      (job) => [status(job.state), ...[job.started, job.ended, job.next].map(time), optional(job.label), optional(job.error, ERROR_BYTES_MAX)]),
+    section("Queues", ["Name", "Kind", ...numbers("Ready", "Scheduled", "Running", "Failing", "Dead", "Age (s)")], found.queues,
+      (queue) => queueCells(queue, found.stopped_at)),
+    section("Failing jobs", ["Queue", "ID", ...numbers("Attempts"), "Last error"], found.failing, (job) => [job.id, ...failureCells(job)]),
+    section("Dead letters", ["Queue", "ID", "Value", ...numbers("Attempts"), "Last error", ...(write ? [""] : [])], found.dead_letters,
+      (letter) => [letter.id, keyLink(letter.key, line(letter.value, 300)), ...failureCells(letter), ...(write ? [actions(letter)] : [])]),
+    found.dead_letters.length && !write
+      ? h("p", { class: "quiet" }, "This console is read-only: use ", h("code", {}, "trimaran dead-letter requeue QUEUE ID"), ", or ", h("code", {}, "discard"), ".")
+      : null];
 }
 
-function failureCells({ attempts = "", error }) {
-  return [{ number: String(attempts) }, error ? shown(new TextEncoder().encode(error), { line: true, bytes_max: ERROR_BYTES_MAX }) : ""];
+function queueCells({ name, kind, ready, scheduled, taken, failing, dead, age_s }, stopped_at) {
+  // A work queue is asked for its numbers. The others, and the failing jobs, are counted by the scan.
+  const atLeast = stopped_at && atob(stopped_at).startsWith(`${atob(name)}/`) ? "≥ " : "";
+  const counts = [`${kind === "work" ? "" : atLeast}${count(ready)}`, count(scheduled), count(taken), `${kind === "work" ? atLeast : ""}${count(failing)}`, count(dead)];
+  return [kind, ...counts.map((number) => ({ number })), { number: age_s === undefined ? "" : count(age_s) }];
 }
 
-/** Explains each line in which even the first entry waits, because there is an older key under its name. */
-async function blockers(found) {
-  const firsts = [...found.claims.slice(0, ROWS_MAX), ...found.permits.slice(0, ROWS_MAX)].filter(({ place, limit = 1 }) => place === 1 && limit === 1);
-  return h("div", {}, await Promise.all(firsts.map(async ({ name, token }) => {
-    const holder = await found.holder(name);
-    return holder.token < token ? h("p", { class: "warn" }, named(name), " waits for the older key ", keyLink(holder.key, named(holder.key)), ".") : null;
-  })));
-}
+/** The row stays until the next scan, so that no other one moves under the pointer. */
+function actions({ name, id }) {
+  const what = `the dead letter ${id} of ${keyText(fromBase64(name))}`;
 
-async function section(title, columns, items, cells) {
-  const rows = await Promise.all(items.slice(0, ROWS_MAX).map(async (item) => row([named(item.name), ...await cells(item)])));
-  if (rows.length === 0) return h("p", { class: "quiet" }, `${title}: none found.`);
-  return table(items.length > ROWS_MAX ? `${title}: the first ${ROWS_MAX} of ${count(items.length)} rows` : title, columns, rows);
-}
-
-function runCells(record, holderToken) {
-  try {
-    const { since, next_at, noticed_at, last } = JSON.parse(asText(record));
-    const times = [since, next_at, noticed_at === null ? 0 : noticed_at, ...(last ? [last.due_at, last.started_at, last.ended_at ?? 0] : [])];
-    if (!times.every((each) => Number.isFinite(each) && Math.abs(each) < YEAR_10000_S)) throw new RangeError("invalid time");
-    if (last === null) return [status("new"), "", "", time(next_at), "", ""];
-    if (last.label === undefined || last.error === undefined || !Number.isFinite(last.token)) throw new TypeError("invalid run");
-    const unfinished = last.token === holderToken ? "running" : "interrupted";
-    const state = last.ended_at === null ? unfinished : last.error ? "failed" : "succeeded";
-    return [status(state), ...[last.started_at, last.ended_at, next_at].map(time), text(last.label), text(last.error)];
-  } catch {
-    return [status("damaged"), "", "", "", "", ""];
+  function act(event, verb, outcome) {
+    if (!confirm(`${verb} ${what}?`)) return;
+    const notice = event.target.parentElement.querySelector(".result");
+    guardedChange(notice, verb, what, async () => {
+      const { found } = await inMember(verb, { queue: name, id });
+      notice.replaceChildren(h("span", { class: found ? "good" : "warn", role: "status" }, found ? outcome : "It is no longer a dead letter."));
+    });
   }
+
+  return [button("Requeue", (event) => act(event, "Requeue", "Requeued.")),
+    button("Discard", (event) => act(event, "Discard", "Discarded."), { class: "danger" }), h("div", { class: "result" })];
 }

@@ -1,22 +1,27 @@
 // The panel of a revert: its options, its preview, the confirmation and the outcome.
+//
+// The member does both steps with the client's `revert`. The second gets the revision that the first has seen, and skips each
+// key that has changed since. So it writes nothing that the preview has not counted.
 
-import { fromBase64, shown, toBase64 } from "./bytes.js";
+import { fromBase64, keyText, shown, shownKey, toBase64 } from "./bytes.js";
+import { inMember } from "./diagnostics.js";
 import { button, count, counted, h, row, table, withCode } from "./dom.js";
-import { guarded, lateReporter } from "./problem.js";
-import { apply, CHANGED, plan } from "./revert-plan.js";
+import { guarded, lateReporter, problem, refusal } from "./problem.js";
 
-const ROWS = 100;
+const STEPS_LISTED = 100;
+const UNFINISHED = "Some keys may have been written. Finish this revert to do the rest.";
 
-/** Fill `place`. `keys` is {key, isPrefix}; `changed()` is called after the writes. */
-export function revertPanel(place, keys, revision, { signal, write }, changed) {
+/** Fill `place`. `changed()` is called after the writes. */
+export function revertPanel(place, { key, isPrefix }, revision, { signal, write }, changed) {
   const deletedOnly = h("input", { type: "checkbox", name: "deleted-only", onchange: preview });
   const withoutLease = h("input", { type: "checkbox", name: "without-lease", onchange: preview });
   const body = h("div", { id: "revert" });
+  const isAll = isPrefix && key.length === 0;
+  const what = () => (isAll ? "all keys" : [isPrefix ? "the prefix " : "", shownKey(key)]);
   let previewing = new AbortController();
-  signal.addEventListener("abort", () => previewing.abort());
 
   // The revision of an unfinished revert's preview outlives the panel and a reload.
-  const unfinished = `revert ${revision} ${keys.isPrefix} ${toBase64(keys.key)}`;
+  const unfinished = `revert ${revision} ${isPrefix} ${toBase64(key)}`;
 
   function startAgain() {
     sessionStorage.removeItem(unfinished);
@@ -26,44 +31,41 @@ export function revertPanel(place, keys, revision, { signal, write }, changed) {
   async function preview() {
     previewing.abort();
     previewing = new AbortController();
-    const stop = previewing.signal;
-    const seenRevision = sessionStorage.getItem(unfinished);
-    const options = { deletedOnly: deletedOnly.checked, withoutLease: withoutLease.checked, seenRevision };
+    const request = {
+      key: toBase64(key), prefix: isPrefix, revision, deleted_only: deletedOnly.checked, without_lease: withoutLease.checked,
+      seen_revision: sessionStorage.getItem(unfinished) ?? "0",
+    };
+    const isFinishing = request.seen_revision !== "0";
     body.replaceChildren(h("p", { class: "quiet" }, "Comparing…"));
     await guarded(body, "Preview", async () => {
-      const planned = await plan(keys, revision, options, stop);
-      const writes = planned.steps.filter(({ action }) => action !== "skip").length;
+      const planned = await inMember("PreviewRevert", request, AbortSignal.any([signal, previewing.signal]));
       const confirmation = write
-        ? button(`Apply ${counted(writes, "change")}`, () => run(planned, options, writes), { class: "danger" })
+        ? button(`Apply ${counted(planned.writes, "change")}`, () => run(request, planned), { class: "danger" })
         : h("span", { class: "quiet" }, withCode("This console is read-only: use `trimaran revert` to apply these changes."));
-      body.replaceChildren(...summary(planned.steps, writes, options),
-        h("div", { class: "bar" }, writes ? confirmation : "", seenRevision ? button("New preview", startAgain) : ""),
-        planned.steps.length ? stepTable(planned.steps) : "");
+      body.replaceChildren(...summary(planned, request, isFinishing),
+        h("div", { class: "bar" }, planned.writes ? confirmation : "", isFinishing ? button("New preview", startAgain) : ""),
+        planned.steps.length ? stepTable(planned) : "");
     });
+    if (isFinishing && body.querySelector(".problem")) body.append(button("New preview", startAgain));
   }
 
-  async function run(planned, options, writes) {
-    if (!confirm(`Revert ${counted(writes, "key")} to revision ${revision}?`)) return;
-    const result = { written: 0, skipped: [], undo: null };
+  async function run(request, { writes, seen_revision }) {
+    const keys = isPrefix ? `${counted(writes, "key")} ${isAll ? "of the whole store" : `under ${keyText(key)}`}` : `the key ${keyText(key)}`;
+    if (!confirm(`Revert ${keys} to revision ${revision}?`)) return;
     const report = lateReporter();
-    const [status, failure] = [h("p", { role: "status" }), h("div", {})];
-    const done = () => `${count(result.written)} of ${counted(writes, "key")}`;
-    const progress = () => status.replaceChildren(`Writing: ${done()}. Leaving this panel stops the revert.`);
     deletedOnly.disabled = withoutLease.disabled = true;
-    body.replaceChildren(failure, status);
-    progress();
-    await guarded(failure, "Revert", async () => {
-      sessionStorage.setItem(unfinished, planned.previewed);
-      await apply(keys, planned, options, result, progress, signal);
-      if (!result.skipped.some(({ reason }) => reason !== CHANGED)) sessionStorage.removeItem(unfinished);
+    body.replaceChildren(h("p", { role: "status" }, `Writing ${counted(writes, "key")}. Closing this page stops the revert.`));
+    sessionStorage.setItem(unfinished, seen_revision);
+    await guarded(body, "Revert", async () => {
+      const result = await inMember("Revert", { ...request, seen_revision, writes }).catch((error) => {
+        if (!error.wasChange && request.seen_revision === "0") sessionStorage.removeItem(unfinished); // nothing was written
+        throw error.wasChange ? refusal(error.message, `${UNFINISHED} The store was at revision ${seen_revision} before.`) : error;
+      });
+      if (result.is_complete) sessionStorage.removeItem(unfinished);
+      body.replaceChildren(...outcome(result, writes, request.seen_revision === "0"));
     });
-    const undone = options.seenRevision ? "this run, but no earlier one" : "this";
-    status.replaceChildren(`Reverted ${result.isUncertain ? "at least " : ""}${done()}.`,
-      result.undo === null ? "" : ` To undo ${undone}, revert to revision ${result.undo}.`);
-    body.append(result.skipped.length ? skippedTable(result.skipped) : "",
-      result.hasGap ? h("p", { class: "warn" }, "The history after the preview was compacted: a key that was created and deleted meanwhile may have been restored.") : "");
     if (signal.aborted) {
-      report(h("div", { class: "problem", role: "alert" }, "You have left a revert of ", what, ". ", [...body.children]));
+      report(h("div", { class: "problem", role: "alert" }, "You have left a revert of ", what(), ". ", [...body.children]));
       return;
     }
     body.append(h("div", { class: "bar" }, button(sessionStorage.getItem(unfinished) ? "Finish this revert" : "New preview", preview)));
@@ -71,40 +73,38 @@ export function revertPanel(place, keys, revision, { signal, write }, changed) {
     changed();
   }
 
-  const what = keys.isPrefix && keys.key.length === 0 ? "all keys"
-    : [keys.isPrefix ? "the prefix " : "", shown(keys.key, { line: true, bytes_max: 300 })];
-  place.replaceChildren(h("h3", {}, "Revert ", what, ` to revision ${count(revision)}`),
+  place.replaceChildren(h("h3", {}, "Revert ", what(), ` to revision ${count(revision)}`),
     h("div", { class: "bar" }, h("label", {}, deletedOnly, "Only restore deleted keys"),
       h("label", {}, withoutLease, "Put keys whose lease has ended, without a lease")), body);
   preview();
 }
 
-function summary(steps, writes, { withoutLease, seenRevision }) {
-  const number = (wanted) => count(steps.filter(({ action }) => action === wanted).length);
-  const ended = steps.filter(({ leaseEnded }) => leaseEnded).length;
-  const locks = steps.filter(({ isLock }) => isLock).length;
-  const fate = withoutLease ? "put without one: such keys never expire" : "skipped";
-  const newer = counted(steps.filter(({ isNewer }) => isNewer).length, "key");
+function summary(planned, { without_lease, seen_revision }, isFinishing) {
+  const { writes, restore, overwrite, locks, lease_ended, changed } = planned;
+  const fate = without_lease ? "put without one: such keys never expire" : "skipped";
   return [
-    seenRevision ? h("p", {}, `This finishes the revert that was previewed at revision ${seenRevision}: ${newer} changed since, and will be skipped.`) : "",
-    h("p", {}, writes ? `${number("restore")} to restore, ${number("overwrite")} to overwrite, ${number("delete")} to delete.` : "Nothing to change."),
+    isFinishing ? h("p", {}, `This finishes the revert that was previewed at revision ${seen_revision}: ${counted(changed, "key")} changed since, and will be skipped.`) : "",
+    h("p", {}, writes ? `${count(restore)} to restore, ${count(overwrite)} to overwrite, ${count(planned.delete)} to delete.` : "Nothing to change."),
     locks ? h("p", {}, `${counted(locks, "key")} of locks or claims will be skipped.`) : "",
-    ended ? h("p", { class: "warn" }, `${counted(ended, "key")} had a lease that has ended, and will be ${fate}.`) : ""];
+    lease_ended ? h("p", { class: "warn" }, `${counted(lease_ended, "key")} had a lease that has ended, and will be ${fate}.`) : ""];
 }
 
-function stepTable(steps) {
-  return table(caption(steps, "key"), ["Change", "Key", "Value"], steps.slice(0, ROWS).map(({ action, key, value }) =>
-    row([h("span", { class: action === "delete" ? "bad" : null }, action), line(key, 300), action === "delete" ? "" : line(value, 120)])));
+function outcome({ written, skipped, skipped_keys, undo_revision, error }, writes, isFirstRun) {
+  const undone = isFirstRun ? "this" : "this run, but no earlier one";
+  return [
+    error ? problem(refusal(error, UNFINISHED), "Revert") : "",
+    h("p", { role: "status" }, `Reverted ${error ? "at least " : ""}${count(written)} of ${counted(writes, "key")}.`,
+      undo_revision === "0" ? "" : ` To undo ${undone}, revert to revision ${undo_revision}.`),
+    skipped ? table(caption(skipped_keys, skipped, "skipped key"), ["Key", "Reason"],
+      skipped_keys.map(({ key, reason }) => row([shownKey(fromBase64(key)), reason]))) : ""];
 }
 
-function skippedTable(skipped) {
-  return table(caption(skipped, "skipped key"), ["Key", "Reason"], skipped.slice(0, ROWS).map(({ key, reason }) => row([line(key, 300), reason])));
+function stepTable({ steps }) {
+  return table(steps.length < STEPS_LISTED ? counted(steps.length, "key") : `The first ${STEPS_LISTED} keys`, ["Change", "Key", "Value"], steps.map(({ action, key, value }) =>
+    row([h("span", { class: action === "delete" ? "bad" : null }, action), shownKey(fromBase64(key)),
+      action === "delete" ? "" : shown(fromBase64(value), { line: true })])));
 }
 
-function caption(items, noun) {
-  return `${items.length > ROWS ? `The first ${ROWS} of ` : ""}${counted(items.length, noun)}`;
-}
-
-function line(base64, bytes_max) {
-  return shown(fromBase64(base64), { line: true, bytes_max });
+function caption(listed, total, noun) {
+  return `${total > listed.length ? `The first ${listed.length} of ` : ""}${counted(total, noun)}`;
 }

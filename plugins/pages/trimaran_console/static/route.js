@@ -1,9 +1,11 @@
 // Routes: the view and its parameters in the URL's fragment, such as #keys?key=/config/name. Browsers do not send
 // fragments to servers, so key names stay out of proxy logs. Parameters are percent-encoded bytes.
 
-import { join } from "./bytes.js";
+import { asText, join } from "./bytes.js";
 
 const encoder = new TextEncoder();
+/** The fragment for what the page shows. */
+let remembered = "";
 
 /** The fragment for a view. Each parameter is bytes, a string, or null to leave it out. */
 export function fragment(view, parameters = {}) {
@@ -23,6 +25,21 @@ export function currentRoute() {
 export function remember(view, parameters, { replace = false } = {}) {
   const next = fragment(view, parameters);
   if (next !== location.hash) history[replace ? "replaceState" : "pushState"](null, "", next);
+  remembered = next;
+}
+
+/** The user has changed the URL, but stays where the page is. */
+export function restoreRoute() {
+  history.pushState(null, "", remembered);
+}
+
+export function forgetRoute() {
+  history.replaceState(null, "", location.pathname + location.search);
+}
+
+/** The revision in a parameter; "0" if it has none. */
+export function revisionIn(parameter) {
+  return asText(parameter ?? new Uint8Array())?.match(/^[1-9]\d*$/)?.[0] ?? "0";
 }
 
 function splitOnce(text, separator) {

@@ -5,6 +5,7 @@ import { Unavailable, diagnose } from "./diagnostics.js";
 import { button, h } from "./dom.js";
 import { pause, poll } from "./polling.js";
 import { problem } from "./problem.js";
+import { refresh } from "./refresh.js";
 import { remember } from "./route.js";
 import { MEASURES, TABLES, report } from "./top-tables.js";
 
@@ -40,7 +41,7 @@ export function top(place, { signal, given }) {
   function draw() {
     labels[1].hidden = by.value === "overview";
     labels[2].hidden = by.value !== "prefix";
-    if (latest) replaceTables(body, report(latest, by.value, sort.value));
+    if (latest) refresh(body, report(latest, by.value, sort.value));
   }
 
   function start() {
@@ -73,15 +74,4 @@ export function top(place, { signal, given }) {
   signal.addEventListener("abort", stop, { once: true });
   draw();
   start();
-}
-
-/** Each table keeps its scroll position and the keyboard's focus. */
-function replaceTables(body, children) {
-  const boxes = () => [...body.querySelectorAll(".scroll")].map((box) => [box.getAttribute("aria-label"), box]);
-  const before = new Map(boxes().map(([label, box]) => [label, { left: box.scrollLeft, focused: box === document.activeElement }]));
-  body.replaceChildren(...children);
-  for (const [label, box] of boxes()) {
-    box.scrollLeft = before.get(label)?.left ?? 0;
-    if (before.get(label)?.focused) box.focus({ preventScroll: true });
-  }
 }

@@ -78,7 +78,7 @@ function keysOf({ key, range_end }) {
   const to = fromBase64(range_end);
   const first = shown(from, { line: true });
   if (to.length === 0) return first;
-  if (to.length === 1 && to[0] === 0) return from.length === 1 && from[0] === 0 ? "all" : ["from ", first];
+  if (to.length === 1 && to[0] === 0) return from.length <= 1 && !from[0] ? "all" : ["from ", first];
   if (equal(to, prefixEnd(from))) return ["prefix ", first];
   return ["from ", first, " up to ", shown(to, { line: true })];
 }

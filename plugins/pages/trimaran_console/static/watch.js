@@ -1,23 +1,26 @@
 // Watch: changes under a prefix as they happen, newest first. Every change that is not shown is accounted for.
 
 import { call, failed, stream } from "./api.js";
-import { equal, fromBase64, shown, toBase64, typed, untyped } from "./bytes.js";
+import { equal, fromBase64, shown, shownKey, toBase64 } from "./bytes.js";
 import { clockTime, count, counted, h, leaseId, link, row, table } from "./dom.js";
+import { lineField } from "./fields.js";
 import { bounds } from "./listing.js";
-import { pause } from "./polling.js";
+import { pause, poll } from "./polling.js";
 import { problem } from "./problem.js";
-import { remember } from "./route.js";
+import { currentRoute, remember, revisionIn } from "./route.js";
+import { timesOf } from "./times.js";
 
 const ROWS_MAX = 300;
 const AGAIN_MS = 1000;
+const TIMES_PAUSE_MS = 250;
 const COLUMNS = ["At", { name: "Revision", number: true }, "What", "Key", "Value", "Lease"];
 
-/** The last watch. It outlives its view, so that it continues after Back or a new login. */
+/** The last watch. It outlives its view, so that it continues after another view or a new login. */
 let last = null;
 
 class Watch {
-  /** The first revision that has not been delivered; 0n before the start. */
-  next = 0n;
+  /** When it first failed to begin; null unless it has yet to begin. */
+  #failedAt = null;
   hidden = 0;
   /** The cluster that has delivered them. A restore changes its ID. */
   cluster = null;
@@ -25,8 +28,26 @@ class Watch {
   gaps = h("div", {});
   box = table("Changes, newest first", COLUMNS, []);
 
-  constructor(prefix, user, show) {
-    Object.assign(this, { prefix, user, show });
+  /** `next` is the first revision that has not been delivered; 0n before the start. */
+  constructor(prefix, user, show, next = 0n) {
+    Object.assign(this, { prefix, user, show, next });
+  }
+
+  /** The revision from which a new watch would show the same rows. */
+  get first() {
+    return BigInt(this.box.querySelector("tbody tr:last-child")?.dataset.revision ?? this.next);
+  }
+
+  /** Fill in when the new rows' changes were made. After an outage, the next call does that. */
+  async addTimes(signal) {
+    const cells = [...this.box.querySelectorAll("time[data-pending]")];
+    try {
+      const times = await timesOf(cells.map((cell) => cell.closest("tr").dataset.revision), signal);
+      cells.forEach((cell, at) => cell.replaceWith(h("time", {}, times[at])));
+    } catch (error) {
+      if (signal.aborted || error.isOutage || error.needsLogin) return;
+      for (const cell of cells) cell.replaceWith(h("span", { class: "quiet", title: error.message }, "unknown"));
+    }
   }
 
   /** Until `signal`, continuing after every outage. Rejects if the member refuses the watch. */
@@ -37,7 +58,7 @@ class Watch {
       } catch (error) {
         if (signal.aborted) return;
         if (!error.isOutage) throw error;
-        notice.replaceChildren(`The watch was interrupted (${error.message}); it continues where it stopped.`);
+        this.#interrupted(notice, ` (${error.message})`);
       }
       await pause(AGAIN_MS, signal);
     }
@@ -68,6 +89,8 @@ class Watch {
         return;
       }
       if (message.created) {
+        if (this.#failedAt) this.#skipTo(afterNewest, `The watch could not begin at ${clockTime(this.#failedAt)}, so changes before revision ${afterNewest} are missing.`);
+        this.#failedAt = null;
         this.next ||= afterNewest;
         notice.replaceChildren(`Watching, from revision ${this.next} on.`);
       } else if (message.events) {
@@ -76,7 +99,13 @@ class Watch {
         this.next = afterNewest;
       }
     }
-    notice.replaceChildren("The watch was interrupted; it continues where it stopped.");
+    this.#interrupted(notice, "");
+  }
+
+  #interrupted(notice, why) {
+    if (this.next === 0n) this.#failedAt ??= new Date();
+    notice.replaceChildren(this.next ? `The watch was interrupted${why}; it continues where it stopped.`
+      : `The watch has not begun${why}; the console keeps retrying.`);
   }
 
   #isReplaced(cluster) {
@@ -94,10 +123,11 @@ class Watch {
     const key = fromBase64(kv.key);
     const deleted = type === "DELETE";
     const rows = this.box.querySelector("tbody");
-    rows.prepend(row([clockTime(), { number: kv.mod_revision },
+    rows.prepend(row([h("time", { "data-pending": true }), { number: kv.mod_revision },
       h("span", { class: deleted ? "bad" : "good" }, deleted ? "delete" : kv.version === "1" ? "create" : "put"),
-      link(shown(key, { line: true, bytes_max: 300 }), () => this.show("keys", { key })),
-      deleted ? "" : shown(fromBase64(kv.value), { line: true, bytes_max: 300 }), kv.lease ? leaseId(kv.lease) : ""]));
+      link(shownKey(key), () => this.show("keys", { key })),
+      deleted ? "" : shown(fromBase64(kv.value), { line: true, bytes_max: 300 }), kv.lease ? leaseId(kv.lease) : ""],
+    { "data-revision": kv.mod_revision }));
     this.next = BigInt(kv.mod_revision) + 1n;
     if (rows.children.length > ROWS_MAX) {
       rows.lastChild.remove();
@@ -107,10 +137,13 @@ class Watch {
   }
 }
 
+export function forgetWatch() {
+  last = null;
+}
+
 export function watch(place, { signal, show, user, home, given }) {
-  const prefix = h("input", {
-    name: "prefix", value: untyped(given.prefix ?? home), spellcheck: "false", autocomplete: "off", "aria-describedby": "watch-hint",
-  });
+  const continues = last?.user === user && (!given.prefix || equal(last.prefix, given.prefix));
+  const prefix = lineField("prefix", "Prefix", continues ? last.prefix : given.prefix ?? home, { placeholder: "empty for all keys" });
   const submit = h("button", { type: "submit" }, "Watch");
   const notice = h("p", { class: "quiet", role: "status" }, "Not watching.");
   const changes = h("div", {}, table("Changes, newest first", COLUMNS, []));
@@ -119,34 +152,40 @@ export function watch(place, { signal, show, user, home, given }) {
   function start(watched) {
     last = watched;
     running = new AbortController();
+    const { signal: until } = running;
     submit.textContent = "Stop";
-    prefix.readOnly = true;
+    prefix.input.readOnly = true;
     changes.replaceChildren(watched.gaps, watched.box);
-    remember("watch", { prefix: watched.prefix }, { replace: true });
-    watched.follow(notice, running.signal).catch((error) => {
+    poll(() => watched.addTimes(until), TIMES_PAUSE_MS, until);
+    poll(() => updateUrl(watched), AGAIN_MS, until);
+    watched.follow(notice, until).catch((error) => {
       if (!error.needsLogin) stop(problem(error, "Watch"));
     });
+  }
+
+  /** So that a reload misses nothing. Browsers limit how often a page may do this. */
+  function updateUrl({ prefix: watched, first }) {
+    // After Back, the URL changes a moment before the view.
+    if (currentRoute().view === "watch") remember("watch", { prefix: watched, from: first ? String(first) : null }, { replace: true });
   }
 
   function stop(words) {
     running.abort();
     last = null;
     submit.textContent = "Watch";
-    prefix.readOnly = false;
+    prefix.input.readOnly = false;
     notice.replaceChildren(words);
     remember("watch", {}, { replace: true });
   }
 
   function toggle(event) {
     event.preventDefault();
-    if (prefix.readOnly) stop("Stopped.");
-    else start(new Watch(typed(prefix.value), user, show));
+    if (prefix.input.readOnly) stop("Stopped.");
+    else start(new Watch(prefix.read(), user, show));
   }
 
   signal.addEventListener("abort", () => running.abort());
-  place.append(
-    h("form", { onsubmit: toggle }, h("label", { class: "wide" }, "Prefix", prefix), submit,
-      h("span", { id: "watch-hint", class: "quiet" }, "Empty for all keys; \\xHH for bytes that are not text.")),
-    notice, changes);
-  if (given.prefix) start(last?.user === user && equal(last.prefix, given.prefix) ? last : new Watch(given.prefix, user, show));
+  place.append(h("form", { onsubmit: toggle }, prefix.elements, submit), notice, changes);
+  if (continues) start(last);
+  else if (given.prefix) start(new Watch(given.prefix, user, show, BigInt(revisionIn(given.from))));
 }

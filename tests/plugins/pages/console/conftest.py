@@ -56,4 +56,6 @@ def open_page(browser: Browser) -> Iterator[Opener]:
         assert [text for text in page.complaints if not text.startswith((_REFUSALS, _WITHOUT_TLS))] == []
         if url != BLANK:
             assert {urlsplit(asked).netloc for _, asked in page.requests} == {urlsplit(url).netloc}
-        page.ask("Page.close")
+        browser.ask(
+            "Target.closeTarget", targetId=page.ask("Target.getTargetInfo")["targetInfo"]["targetId"]
+        )  # asks nothing

@@ -37,6 +37,9 @@ WRITES = {
     "auth/enable": "{}",
     "auth/user/add": '{"name":"mallory","password":"x"}',
     "lock/lock": '{"name":"YQ=="}',
+    "services/trimaran.Console/Revert": "{}",
+    "services/trimaran.Console/Requeue": "{}",
+    "services/trimaran.Console/Discard": "{}",
     "election/campaign": '{"name":"YQ==","value":"YQ=="}',
 }
 
@@ -216,8 +219,8 @@ def test_a_writable_console_puts_deletes_and_revokes(tmp_path: Path, open_page: 
         page.click("k", "main button")
         page.until("!!document.querySelector('textarea')")
         page.run("document.querySelector('details').open = true")
-        page.fill("textarea", r"after\n\xff")
         page.run("document.querySelector('input[name=escapes]').click()")
+        page.fill("textarea", r"after\n\xff")
         page.click("Put")
         page.until_text("2 changes", ".panel")
         assert gateway.get(b"k") == b"after\n\xff"
@@ -236,7 +239,7 @@ def test_a_writable_console_puts_deletes_and_revokes(tmp_path: Path, open_page: 
         page.click("Leases", "nav button")
         page.click("Revoke")
         page.until_text("0 leases")
-        assert page.dialogs == ["Delete this key?", f"Revoke lease {lease:016x}, and delete its 0 keys?"]
+        assert page.dialogs == ["Delete the key k?", f"Revoke lease {lease:016x}, and delete its 0 keys?"]
 
 
 def test_a_user_can_write_only_what_its_roles_allow(tmp_path: Path, open_page: Opener) -> None:

@@ -9,6 +9,7 @@ from urllib.parse import urlsplit
 import pytest
 
 from trimaran import open_store_blocking
+from trimaran.client import Permission
 
 pytestmark = pytest.mark.long
 
@@ -45,7 +46,11 @@ def test_only_its_own_page_with_the_token_can_read(store, tmp_path):
         for path in ("/v3/kv/range", "/v3/watch", "/metrics"):
             for wrong in ({"token": ""}, {"token": "é"}, {"host": "other.test"}, {"origin": "http://127.0.0.1:1"}):
                 assert ask(url, path, **wrong)[0] == 403
-        assert ask(url, "/v3/kv/deleterange")[0] == 403
+        for path in (
+            "kv/deleterange",
+            *(f"services/trimaran.Console/{name}" for name in ("Revert", "Requeue", "Discard")),
+        ):
+            assert ask(url, f"/v3/{path}", "{}")[0] == 403
         assert ask(url, "/v3/kv/range", "[")[0] == 400
         assert "Zmlyc3Q=" in ask(url, "/v3/kv/range")[1]
         assert "etcd_server_has_leader" in ask(url, "/metrics")[1]
@@ -77,3 +82,25 @@ def test_address_without_its_token_says_so(store, tmp_path, browser):
         assert "Auth is on" not in page.text()
         assert "`" not in page.text()
         page.ask("Page.close")
+
+
+def test_page_names_its_user_and_opens_on_their_prefix(tmp_path, browser):
+    with open_store_blocking(tmp_path, open_timeout_s=200) as store:
+        good = store.put("alice/k", b"good").revision
+        store.put("alice/k", b"bad")
+        store.auth.role_add("own")
+        store.auth.role_grant_permission("own", Permission.readwrite("alice/", prefix=True))
+        for user, role in (("root", "root"), ("alice", "own")):
+            store.auth.user_add(user, "secret")
+            store.auth.user_grant_role(user, role)
+        store.auth.enable()
+        with console(tmp_path, "--user", "alice:secret", "--write") as url:
+            page = browser.open(url)
+            page.until_text("alice/k")
+            assert "alice" in page.text("#who")
+            assert not [text for text in page.complaints if "menu.json" in text]
+            page.run(f"location.hash = 'keys?revision={good}'")
+            page.click("Revert this prefix")
+            page.click("Apply 1 change")
+            page.until_text("Reverted 1 of 1 key.")
+            page.ask("Page.close")

@@ -91,6 +91,7 @@ def test_search_finds_names_and_values_across_batches_and_pages(member, gateway,
     page.run("document.querySelector('input[name=values]').click()")
     until_listed(page, ["/found/deep/Needle", "/found/hay"])
     until_listed(open_page(member.url, page.run("location.hash.slice(1)")), ["/found/deep/Needle", "/found/hay"])
+    page.run("document.querySelector('input[name=search-escapes]').click()")
     search(page, r"\xfe")
     until_listed(page, ["/found/hay"])
     search(page, "/11")
@@ -105,8 +106,8 @@ def test_a_new_key_is_created_but_an_existing_one_is_not_overwritten(member, gat
     def create(value):
         page.click("New key")
         page.fill("input[name=new-key]", f"/made/{MARKUP}")
-        page.fill("textarea[name=new-value]", value)
         page.run("document.querySelector('input[name=escapes]').click()")
+        page.fill("textarea[name=new-value]", value)
         page.click("Create")
 
     create(MARKUP + r"\x00")

@@ -58,6 +58,8 @@ def test_keys_are_listed_by_folder_and_by_prefix(member: Server, open_page: Open
 
 def test_a_binary_prefix_is_typed_with_escapes(member: Server, open_page: Opener) -> None:
     page = open_page(member.url, "keys")
+    page.until("!!document.querySelector('input[name=prefix]')")
+    page.run("document.querySelector('input[name=prefix-escapes]').click()")
     page.fill("input[name=prefix]", r"/sessions/\xfe")
     page.press("Enter")
     until_listed(page, ["hex 2f 73 65 73 73 69 6f 6e 73 2f fe 00 01"])

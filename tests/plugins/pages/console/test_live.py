@@ -39,18 +39,6 @@ def test_a_watch_shows_changes_as_they_happen(member: Server, gateway: Gateway, 
     assert page.run(ROWS) == []
 
 
-def test_leaving_a_view_cancels_its_watch(member: Server, gateway: Gateway, open_page: Opener) -> None:
-    page = open_page(member.url, "watch")
-    page.click("Watch", "form button")
-    page.until_text("Watching, from revision")
-    page.click("Keys", "nav button")
-    page.until_text("keys in total")
-    page.click("Watch", "nav button")
-    page.until_text("Not watching.")
-    gateway.put(b"/left", b"x")
-    assert page.run(ROWS) == []
-
-
 def test_leases_count_down_and_list_their_keys(member: Server, gateway: Gateway, open_page: Opener) -> None:
     lease = gateway.grant(600)
     gateway.put(b"/held/key", b"x", lease)

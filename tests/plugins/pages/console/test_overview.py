@@ -24,6 +24,7 @@ CHARTS = """Object.fromEntries([...document.querySelectorAll('.chart svg')].map(
 def test_the_charts_show_current_activity(member: Server, gateway: Gateway, open_page: Opener) -> None:
     page = open_page(member.url)
     page.until_text("Leader is default")
+    page.until_text("State size")
     assert page.run("document.querySelector('[aria-current]').innerText") == "Overview"
     assert set(page.run(CHARTS)) == {
         "Requests", "Latency", "State size", "Member lag, in log entries", "Watches", "Leases", "Leader changes",

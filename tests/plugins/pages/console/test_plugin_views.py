@@ -66,6 +66,8 @@ def test_view_calls_its_service_as_the_logged_in_user(tmp_path, open_page):
         page.until_text("permission denied")
         page.click("Log out")
         log_in(page, "root", ROOT_PASSWORD)
+        page.until_text("State size")
+        page.click("Add", "nav button")
         page.until_text("root counted 1")
 
 

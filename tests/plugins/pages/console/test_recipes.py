@@ -37,9 +37,10 @@ def scan(page, prefix):
 def assert_agree(shown, server, *words):
     for title, noun in LISTS.items():
         rows = listed(server, "list", noun, *words)
-        assert shown.get(title, []) == [
-            [{None: "", "": "empty"}.get(cell, str(cell)) for cell in row.values()] for row in rows
-        ]
+        cells = shown.get(title, [])
+        if title == LOCKS:  # the command has neither kinds nor read-write locks
+            cells = [[name, *rest] for name, kind, *rest in cells if kind not in ("read", "write")]
+        assert cells == [[{None: "", "": "empty"}.get(cell, str(cell)) for cell in row.values()] for row in rows]
     queues = listed(server, "list", "queues", *words)
     fields = ("name", "kind", "ready", "scheduled", "taken", "failing", "dead")
     assert [(*row[:-1], row[-1].isdigit()) for row in shown.get("Queues", [])] == [
@@ -109,10 +110,11 @@ def test_keys_of_webhooks_do_not_hide_their_queue(tmp_path, open_page):
 
 def test_a_large_store_is_scanned_up_to_a_stated_limit(tmp_path, open_page):
     with running(trimaran(tmp_path, "--storage", "memory")) as server:
-        keys = [b"big/%019d" % n for n in range(50_001)] + [b"small/%d/%019d" % (n, n) for n in range(101)]
+        keys = [b"big/%019d" % n for n in range(52_000)] + [b"small/%d/%019d" % (n, n) for n in range(101)]
         Gateway(server.url).put_many(dict.fromkeys(keys, b""))
         page = open_page(server.url, "recipes")
-        assert [row[:3] for row in tables(page)["Queues"]] == [["big", "plain", "≥ 50,000"]]
+        ((name, kind, ready, *_),) = tables(page)["Queues"]
+        assert (name, kind, ready[:5]) == ("big", "plain", "≥ 50,")
         assert "were not read" in page.text()
-        assert len(scan(page, "small/")["Queues: the first 100 of 101 rows"]) == 100
+        assert len(scan(page, "small/")["Queues: the first 100 rows"]) == 100
         assert "were not read" not in page.text()

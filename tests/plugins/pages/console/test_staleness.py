@@ -197,12 +197,14 @@ def test_chosen_value_is_in_view(member, gateway, open_page, width):
     assert 0 <= box["top"] < box["bottom"] <= 600
 
 
-def test_recipes_show_a_blocking_key_a_semaphore_and_a_last_error(member, gateway, open_page):
+def test_recipes_show_a_blocking_key_holders_waiters_and_a_last_error(member, gateway, open_page):
     gateway.put(b"r/lock/note", b"")
     lease = gateway.grant(600, 0xABC)
     gateway.put(b"r/lock/abc", b"", lease)
-    gateway.put(b"r/pool/%019d" % 1, b"", lease)
-    gateway.put(b"r/pool/%019d" % 2, b"", lease)
+    for number, kind in enumerate((b"read", b"read", b"write", b"read")):
+        gateway.put(b"r/schema/%s/%019d" % (kind, 9 - number), b"", lease)
+    for number in range(3):
+        gateway.put(b"r/pool/%d-abc-of-2" % number, b"web-%d" % number, lease)
     with connect_blocking(member.url) as client:
         queue = client.work_queue("r/mail", attempts_max=1)
         queue.enqueue(b"x" * 200 + b"the end")
@@ -210,7 +212,13 @@ def test_recipes_show_a_blocking_key_a_semaphore_and_a_last_error(member, gatewa
             raise KeyError("recipient")
     page = open_page(member.url, "recipes?prefix=r/")
     page.until_text("r/lock waits for the older key r/lock/note")
-    assert "r/pool\t2\t0000000000000abc" in page.text()
+    rows = [line.split("\t") for line in page.text().splitlines()]
+    assert [row[1:4] for row in rows if row[0] == "r/pool"] == [
+        ["semaphore of 2", role, f"web-{number}"] for number, role in enumerate(("holder", "holder", "waiter"))
+    ]
+    assert [" ".join(row[1:3]) for row in rows if row[0] == "r/schema"] == [
+        *["read holder"] * 2, "write waiter", "read waiter",
+    ]  # fmt: skip
     assert "1\tKeyError: 'recipient'" in page.text()
     page.click("xxx", "main td a")
     page.until_text("the end", ".value")
@@ -264,14 +272,15 @@ def test_log_out_revokes_the_token_or_says_that_it_could_not(tmp_path, open_page
         page.until_text("a copy of it may work until it expires", "#failure")
 
 
-#: The responses to transactions wait for `release()`.
+#: The responses to writes wait for `release()`.
 HOLD_WRITES = """{
   const real = fetch;
   const released = new Promise((resolve) => { window.release = resolve; });
   fetch = async (url, init) => {
-    if (url.endsWith("kv/txn")) window.writes = (window.writes ?? 0) + 1;
+    const isWrite = url.endsWith("kv/txn") || url.endsWith("/Revert");
+    if (isWrite) window.writes = (window.writes ?? 0) + 1;
     const response = await real(url, init);
-    if (url.endsWith("kv/txn")) { window.held = true; await released; }
+    if (isWrite) { window.held = true; await released; }
     return response;
   };
 }"""
@@ -329,8 +338,8 @@ def test_revert_that_is_left_says_what_it_has_written(member, gateway, open_page
     page.until("window.held")
     page.click("Now")
     page.run("release()")
-    page.until_text(f"Reverted 128 of 200 keys. To undo this, revert to revision {before}.", "#failure")
-    assert (gateway.get(keys[127]), gateway.get(keys[128])) == (b"old", b"new")
+    page.until_text(f"Reverted 200 of 200 keys. To undo this, revert to revision {before}.", "#failure")
+    assert gateway.get(keys[-1]) == b"old"
 
 
 @pytest.mark.parametrize(

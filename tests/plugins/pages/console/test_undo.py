@@ -17,10 +17,10 @@ pytestmark = pytest.mark.long
 
 MARKUP = b"<img src=x onerror=alert(1)>"
 ROWS = "[...document.querySelectorAll('#revert tbody tr')].map((row) => [...row.cells].map((cell) => cell.innerText))"
-HOLD_TRANSACTIONS = """{
+HOLD_REVERT = """{
   const [send, released] = [window.fetch, new Promise((resolve) => { window.release = resolve; })];
   window.fetch = async (url, options) => {
-    if (String(url).endsWith("kv/txn")) { window.isHeld = true; await released; }
+    if (String(url).endsWith("/Revert")) { window.isHeld = true; await released; }
     return send(url, options);
   };
 }"""
@@ -110,7 +110,7 @@ def test_a_prefix_is_previewed_and_later_changes_are_kept(member, gateway, open_
     last = gateway.delete(b"/p/many/200")
     page.click("Apply 254 changes")
     page.until_text(f"Reverted 252 of 254 keys. To undo this, revert to revision {last}.", "#revert")
-    assert page.dialogs == [f"Revert 254 keys to revision {good}?"]
+    assert page.dialogs == [f"Revert 254 keys under /p/ to revision {good}?"]
     assert sorted(page.run(ROWS)) == [[f"/p/many/{n}", "it changed after the preview"] for n in ("007", "200")]
     expected = {b"/p/many/007": b"theirs", b"/p/many/249": b"v", b"/p/changed": b"good", b"/q": b"outside"}
     expected |= dict.fromkeys([b"/p/many/200", b"/p/added", b"/p/ended"])
@@ -204,7 +204,7 @@ def test_rejected_keys_are_reported_and_finishing_keeps_newer_writes(open_page):
         node.put("new", b"theirs")
         page.click("Finish this revert")
         page.until_text("3 keys changed since", "#revert")
-        page.run(HOLD_TRANSACTIONS)
+        page.run(HOLD_REVERT)
         page.click("Apply 4 changes")
         page.until("window.isHeld")
         node.put("e", b"short-lived")

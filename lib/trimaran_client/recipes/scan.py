@@ -3,17 +3,18 @@
 A work queue that it has found is then asked for its numbers, so its backlog is skipped.
 
 Invariant: it keeps one page of keys and at most `limit` results, however large the store is, and the IDs of failing jobs.
-Source: the key layout in docs/reference/formats.md. The console's recipe-scan.js has the same rules.
+Source: the key layout in docs/reference/formats.md. `trimaran list` and the console both use this.
 """
 
 from __future__ import annotations
 
 import re
 from collections import defaultdict
+from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
-from typing import Final
+from math import inf
+from typing import Final, NamedTuple, TypeAlias
 
-from trimaran_cli.ctl.rows import Row
 from trimaran_client.calls.scanning import Pages
 from trimaran_client.client import Client
 from trimaran_client.data.key_forms import JOB_ID, PERMIT
@@ -24,6 +25,10 @@ from trimaran_client.periodic.record import NEVER, SUFFIX, Record
 from trimaran_client.queues.job_keys import Failure
 from trimaran_support.times import format_time
 
+#: Names, labels, errors and values from the store are bytes.
+Row: TypeAlias = Mapping[str, bytes | str | int | None]
+
+_READ_OR_WRITE: Final = re.compile(rb"(?P<name>.*)/(?P<kind>read|write)/\d{19}", re.DOTALL)
 _OF_A_JOB: Final = re.compile(
     rb"(?P<name>.*)/(?P<place>jobs|claims|attempts|\.dead|\.failing|(?:retries|delayed)/\d{16}/\d+)/(?P<id>%b)"
     % JOB_ID,
@@ -37,6 +42,18 @@ _SKIPPED: Final = re.compile(
 )
 _VALUE: Final = re.compile(rb"(.*)/(?:(\d{5}/(?:\+0*)?\d{16})|\d{19})", re.DOTALL)
 _MAYBE_CLAIM: Final = re.compile(rb"(/-?[0-9a-f]{1,19}|-of-\d+)\Z")
+
+
+class _Line(NamedTuple):
+    """What a claim waits for. It holds that once fewer than `holders_max` keys under `rivals` are older."""
+
+    name: bytes
+    kind: str
+    holders_max: int
+
+    @property
+    def rivals(self) -> bytes:
+        return self.name + (b"/write" if self.kind == "read" else b"/")
 
 
 @dataclass(slots=True)
@@ -59,31 +76,51 @@ class _Queue:
 
 
 class RecipeScan:
-    """One pass over the keys with a prefix: call only one method, once."""
+    """One pass over the keys with a prefix: call only one of `locks`, `periodic_jobs` and `queues`, once."""
 
-    def __init__(self, client: Client, prefix: bytes, limit: int) -> None:
+    def __init__(
+        self, client: Client, prefix: bytes, limit: int, *, keys_max: float = inf, may_be_etcd: bool = True
+    ) -> None:
+        self._may_be_etcd = may_be_etcd
+        #: The last key that it has read, if `keys_max` has ended it.
+        self.stopped_at: bytes | None = None
+        self._keys_left = keys_max
+        self._last_key = b""
+        self._failing: list[tuple[bytes, KeyValue]] = []
         self._client = client
         self._pages = Pages(client.backend, prefix_bounds(prefix), keys_only=True)
         self._limit = limit
 
-    async def locks(self) -> list[Row]:
+    async def locks(self, *, with_read_write: bool = False) -> list[Row]:
         """The holders of each lock or semaphore, and then its waiters in order."""
-        claims: list[tuple[bytes, int, KeyValue]] = []
+        claims: list[tuple[bytes, int, _Line, KeyValue]] = []
         while page := await self._next_page():
-            claims += [(name, kv.create_revision, kv) for kv in page if (name := _lock_name(kv)) is not None]
+            for kv in page:
+                line = _line_of(kv)
+                if line and (with_read_write or line.kind not in ("read", "write")):
+                    claims.append((line.name, kv.create_revision, line, kv))
             claims = sorted(claims)[: self._limit]
-        rows: list[Row] = []
-        holders: dict[tuple[bytes, int], list[int]] = {}
-        for name, created, kv in claims:
-            line = name, _holders_max(kv)
-            if line not in holders:
-                holders[line] = await self._holder_tokens(*line)
-            role = "holder" if created in holders[line] else "waiter"
-            read = await self._client.request(Get(kv.key, revision=self._pages.revision))
-            label = read.kvs[0].value
-            token = read.token_base + created
-            rows.append({"name": name, "role": role, "label": label, "lease": f"{kv.lease:016x}", "token": token})
-        return rows
+        oldest: dict[_Line, list[KeyValue]] = {}
+        for _, _, line, _ in claims:
+            if line not in oldest:
+                oldest[line] = await self._oldest(line.rivals, line.holders_max)
+        return [await self._claim_row(line, kv, oldest[line]) for _, _, line, kv in claims]
+
+    async def _claim_row(self, line: _Line, kv: KeyValue, oldest: list[KeyValue]) -> Row:
+        """Any older key among its rivals counts, even that of another lock."""
+        older = [each for each in oldest if each.create_revision < kv.create_revision]
+        is_holder = len(older) < line.holders_max
+        strangers = [each.key for each in older if (its := _line_of(each)) is None or its.name != line.name]
+        read = await self._client.request(Get(kv.key, revision=self._pages.revision))
+        return {
+            "name": line.name,
+            "kind": line.kind,
+            "role": "holder" if is_holder else "waiter",
+            "label": read.kvs[0].value,
+            "lease": f"{kv.lease:016x}",
+            "token": read.token_base + kv.create_revision,
+            "blocked_by": None if is_holder else next(iter(strangers), None),
+        }
 
     async def periodic_jobs(self) -> list[Row]:
         records: list[KeyValue] = []
@@ -103,12 +140,24 @@ class RecipeScan:
                 del found[surplus]
             self._skip_backlog(page[-1].key)
         queues = [(name, kind, each) for (name, kind), each in sorted(found.items()) if each.has_jobs or each.values]
+        self._failing = [(name, note) for name, _, each in queues for note in each.failing]
         return [{"name": name, "kind": kind, **await self._numbers(name, each)} for name, kind, each in queues]
 
     def _skip_backlog(self, key: bytes) -> None:
         """Skip the rest of this key's folder, if that may be large, and has nothing more to tell."""
         if folder := _SKIPPED.fullmatch(key):
             self._pages.skip_to(prefix_bounds(folder["prefix"]).end)
+
+    async def failing_jobs(self) -> list[Row]:
+        """After `queues`: their jobs that have failed, and will be tried again."""
+        rows: list[Row] = []
+        for name, note in self._failing[: self._limit]:
+            attempts, error, _ = Failure.decode((await self._with_value(note)).value)
+            text = error.encode(errors="backslashreplace") if error else None
+            rows.append(
+                {"name": name, "id": note.key.rpartition(b"/")[2].decode(), "attempts": attempts, "error": text}
+            )
+        return rows
 
     async def _numbers(self, name: bytes, seen: _Queue) -> Row:
         if seen.values:
@@ -132,13 +181,12 @@ class RecipeScan:
             "error": error.encode(errors="backslashreplace") if error else None,
         }
 
-    async def _holder_tokens(self, name: bytes, limit: int) -> list[int]:
-        """Any older key under the name blocks a lock, even that of another lock."""
-        oldest = replace(first_of(name + b"/"), limit=limit, revision=self._pages.revision)
-        return [holder.create_revision for holder in await self._client.request(oldest)]
+    async def _oldest(self, prefix: bytes, limit: int) -> list[KeyValue]:
+        oldest = replace(first_of(prefix), limit=limit, revision=self._pages.revision)
+        return [kv._replace(value=b"") for kv in await self._client.request(oldest)]
 
     async def _last_run(self, kv: KeyValue) -> Row:
-        token = next(iter(await self._holder_tokens(kv.key, 1)), None)
+        token = next((holder.create_revision for holder in await self._oldest(kv.key + b"/", 1)), None)
         value = (await self._with_value(kv)).value
         try:
             return _run_fields(Record.decode(value), token)
@@ -148,7 +196,14 @@ class RecipeScan:
     async def _next_page(self) -> list[KeyValue]:
         page = await self._pages.next_page()
         self._pages.revision = self._pages.revision or self._pages.store_revision
-        return await self._with_leases(page)
+        if not page:
+            return []
+        if self._keys_left <= 0:
+            self.stopped_at = self._last_key
+            return []
+        self._keys_left -= len(page)
+        self._last_key = page[-1].key
+        return await self._with_leases(page) if self._may_be_etcd else page
 
     async def _with_leases(self, page: list[KeyValue]) -> list[KeyValue]:
         """In etcd 3.7, a keys-only read omits leases unless it sorts by value."""
@@ -161,16 +216,19 @@ class RecipeScan:
         return await self._client.get(kv.key, revision=self._pages.revision) or kv
 
 
-def _holders_max(kv: KeyValue) -> int:
-    permit = PERMIT.fullmatch(kv.key)
-    return int(permit["limit"]) if permit else 1
-
-
-def _lock_name(kv: KeyValue) -> bytes | None:
-    if kv.lease and (permit := PERMIT.fullmatch(kv.key)):
-        return permit["name"]
+def _line_of(kv: KeyValue) -> _Line | None:
+    """None if the key is no claim."""
+    if not kv.lease:
+        return None
+    if permit := PERMIT.fullmatch(kv.key):
+        limit = int(permit["limit"])
+        return _Line(permit["name"], f"semaphore of {limit}", limit)
+    if hold := _READ_OR_WRITE.fullmatch(kv.key):
+        return _Line(hold["name"], hold["kind"].decode(), 1)
     name = kv.key.removesuffix(b"/%x" % kv.lease)
-    return name if kv.lease and name != kv.key and not name.endswith(SUFFIX) else None
+    if name == kv.key or name.endswith(SUFFIX):
+        return None
+    return _Line(name, "lock", 1)
 
 
 def _run_fields(record: Record, holder_token: int | None) -> Row:
