@@ -15,8 +15,8 @@ from tests.plugins.pages.console.browser import ANSWERS_WITHIN_S, BrowserError, 
 from tests.servers import require_tool
 from tests.system.cluster.harness import wait_for
 
-#: With port 0, Firefox writes the port that it has got into its profile. The proxy keeps its own traffic on this machine.
-PREFERENCES = {"marionette.port": 0, "network.proxy.type": 1, "network.proxy.socks": "127.0.0.1"}
+#: With port 0, Firefox writes the port that it has got into its profile.
+PREFERENCES = {"marionette.port": 0}
 
 
 class FirefoxPage(Page):
