@@ -19,7 +19,6 @@ from trimaran.api.policy import Action, Explanation, Principal
 from trimaran.hooks.services import AsyncServiceCall, ServiceMethod, Waiting
 from trimaran.member.base.steps import Future
 from trimaran.runtime.base.waiting import run_steps
-from trimaran_server.callers.calls import Caller
 from trimaran_server.node import Node
 from trimaran_server.pipeline.call import ServedCall
 from trimaran_server.pipeline.pipeline import Pipeline
@@ -27,6 +26,7 @@ from trimaran_server.plugins.services.calls import HandlerCall, inherited_metada
 
 if TYPE_CHECKING:
     from trimaran_client.client import Client
+    from trimaran_server.callers.calls import Caller
 
 T = TypeVar("T")
 
@@ -66,8 +66,9 @@ class AsyncHandler:
 
     async def _handle(self, call: HandlerCall, request: Any) -> object:
         handle: Callable[..., Any] = self._method.handle
+        clients = await _clients_module()
         caller = _caller_of(call.served)._replace(read_only=self._method.read_only)
-        async with (await _clients_module()).open_client(self._node, self._pipeline, caller) as client:
+        async with clients.open_client(self._node, self._pipeline, caller) as client:
             async_call: AsyncServiceCall = _AsyncCall(call, client)
             return await handle(async_call, request)
 
@@ -90,6 +91,8 @@ def _single(error: BaseException) -> Exception:
 
 
 def _caller_of(call: ServedCall) -> Caller:
+    from trimaran_server.callers.calls import Caller  # `_clients_module` has loaded it
+
     outer = call.outer
     return Caller(
         outer.peer,

@@ -57,7 +57,7 @@ export function keyEditor(key, signal, changed) {
       h("p", {}, "The key has changed since it was read, so nothing was written. ", newer ? "Its value is now:" : "It has been deleted."),
       newer && h("div", { class: "value", tabindex: "0", "aria-label": "Newer value" }, shown(theirs)),
       newer && value && [h("p", {}, "Your draft would change it like this:"), diff(theirs, value)],
-      h("p", {}, button(value ? "Write my draft anyway" : "Remove it anyway", again, { class: "danger" })));
+      (value || newer) && h("p", {}, button(value ? "Write my draft anyway" : "Remove it anyway", again, { class: "danger" })));
   }
 
   function submit(event) {

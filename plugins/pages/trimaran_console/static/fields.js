@@ -57,7 +57,7 @@ class Field {
     const isPlain = !this.#wantsEscapes && text !== null && !(isArea ? UNFIT_FOR_AREA : UNFIT_FOR_LINE).test(text);
     this.escapes.checked = !isPlain;
     this.input.value = isPlain ? text : untyped(bytes, { keepsLines: isArea });
-    this.#note.textContent = isPlain ? (this.#isCrlf ? "Lines end with CRLF." : "") : `${HINT}.`;
+    this.#note.textContent = isPlain ? (this.#isCrlf ? "(the lines end with CRLF)" : "") : `${HINT}.`;
     if (isArea) this.#fit();
   }
 

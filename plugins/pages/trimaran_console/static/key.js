@@ -7,6 +7,7 @@ import { button, count, counted, download, h, leaseId, row, table } from "./dom.
 import { keyEditor } from "./editor.js";
 import { History } from "./history.js";
 import { guarded } from "./problem.js";
+import { checkRevision } from "./revision-bar.js";
 import { fragment } from "./route.js";
 import { timesOf } from "./times.js";
 
@@ -29,14 +30,17 @@ export function keyPanel(place, key, past, { signal, write }, { changed, revert 
 
   /** The mod revision of the value that is shown with its history. */
   let drawn = null;
+  let drawing = new AbortController();
 
   function clear() {
     drawn = null;
+    drawing.abort();
+    drawing = new AbortController();
     history.replaceChildren();
   }
 
   return (revision, stop) => guarded(current, "Key", async () => {
-    const { kvs: [kv] = [], header } = await call("kv/range", { key: toBase64(key), revision }, { signal: stop }).catch((error) => {
+    const { kvs: [kv] = [], header } = await read(key, revision, stop).catch((error) => {
       if (error.name !== "AbortError") clear();
       throw error;
     });
@@ -47,10 +51,15 @@ export function keyPanel(place, key, past, { signal, write }, { changed, revert 
     if (control && !control.isConnected) action.append(control);
     const changes = new History(key, revision === "0" ? header.revision : revision);
     await guarded(history, "History", async () => {
-      await historyOf(history, changes, stop, signal);
+      await historyOf(history, changes, stop, AbortSignal.any([signal, drawing.signal]));
       drawn = kv?.mod_revision;
     });
   });
+}
+
+async function read(key, revision, signal) {
+  checkRevision(revision);
+  return call("kv/range", { key: toBase64(key), revision }, { signal });
 }
 
 function valueOf(kv, form) {

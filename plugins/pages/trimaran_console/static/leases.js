@@ -123,6 +123,7 @@ export function leases(place, { signal, write, show, home }) {
   }
 
   async function revoke(ID, notice) {
+    if (!lives.has(ID)) return; // its page is being turned
     const { keys, hasOthers } = lives.get(ID);
     const names = [...keys.slice(0, KEYS_SHOWN).map(keyText), moreKeys(keys, hasOthers)].filter((line) => line);
     if (!confirm([`Revoke lease ${leaseId(ID)}, and delete its ${counted(keys.length, "key")}?`, ...names].join("\n"))) return;

@@ -76,8 +76,9 @@ async function begin(login) {
   home = await promptly(homePrefix(name));
   const resumed = name === user ? suspended : null;
   suspended = null;
+  // Since a logout, Back may have returned to the last user's address.
+  if (hasLoggedOut || (user && name !== user)) forgetUser();
   user = name;
-  if (hasLoggedOut) forgetRoute(); // Back may have returned to the last user's address
   hasLoggedOut = false;
   session = new AbortController();
   followCluster(session.signal);
@@ -120,14 +121,18 @@ function askWho(error) {
   main.replaceChildren(loginForm(begin, error));
 }
 
+function forgetUser() {
+  forgetRoute();
+  forgetWatch();
+  sessionStorage.clear();
+}
+
 async function leave() {
   if (!mayLeaveDraft()) return;
   const revoking = promptly(logOut());
   askWho();
   hasLoggedOut = true;
-  forgetRoute();
-  forgetWatch();
-  sessionStorage.clear();
+  forgetUser();
   try {
     const { length } = await revoking;
     if (length) throw new Error(`${counted(length, "member")} did not confirm it`);

@@ -52,15 +52,16 @@ export async function guardedChange(place, doing, subject, act) {
   const heading = h("p", {}, subject);
   const name = `${doing} ${heading.textContent}`;
   if (pending.has(name)) return;
-  const report = lateReporter();
+  const session = endedSessions;
   place.replaceChildren();
   pending.add(name);
   await guarded(place, doing, act);
   pending.delete(name);
   if (place.isConnected) (place.querySelector("p") ?? place).scrollIntoView({ block: "nearest" });
-  if (place.isConnected || !place.hasChildNodes()) return;
+  // After a logout, nothing may be shown, and a view with a draft may return.
+  if (place.isConnected || !place.hasChildNodes() || session !== endedSessions) return;
   for (const each of place.querySelectorAll("button")) each.remove(); // they would refresh a view that is gone
-  report(h("div", {}, heading, place));
+  showFailure(h("div", {}, heading, place));
 }
 
 /** Show every error that no action has handled. */

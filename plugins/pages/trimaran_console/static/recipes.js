@@ -100,7 +100,7 @@ function actions({ name, id }) {
     const notice = event.target.parentElement.querySelector(".result");
     guardedChange(notice, verb, what, async () => {
       const { found } = await inMember(verb, { queue: name, id });
-      notice.replaceChildren(h("span", { class: found ? "good" : "warn", role: "status" }, found ? outcome : "It is no longer a dead letter."));
+      notice.replaceChildren(h("span", { class: found ? "good" : "warn", role: "status" }, found ? `${outcome} Refresh updates the counts.` : "It is no longer a dead letter."));
     });
   }
 

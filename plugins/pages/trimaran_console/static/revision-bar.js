@@ -24,6 +24,8 @@ export class RevisionBar {
   #notice = h("div", { id: "time-notice" });
   /** What the page has put into the box. Anything else there is the user's. */
   #written = "";
+  /** The revision for which the typed time stands. */
+  #atTime = null;
   #timer = 0;
   #chosen;
   #signal;
@@ -47,6 +49,7 @@ export class RevisionBar {
 
   set(revision) {
     clearTimeout(this.#timer);
+    if (revision !== this.revision && revision !== this.#atTime) this.#time.value = "";
     this.revision = revision;
     this.#now.disabled = revision === "0";
     this.#number.value = this.#written = revision === "0" ? "" : revision;
@@ -95,6 +98,7 @@ export class RevisionBar {
     event.preventDefault();
     await guarded(this.#notice, "Time", async () => {
       const { revision, warning } = await revisionAt(this.#time.value, this.#signal);
+      this.#atTime = revision;
       this.#choose(revision, { replace: false });
       if (warning) this.#notice.append(h("p", { class: "problem", role: "alert" }, warning));
     });
