@@ -12,7 +12,7 @@ import secrets
 from collections.abc import Sequence
 from contextlib import closing, suppress
 from functools import partial
-from typing import Final
+from typing import Final, cast
 
 import anyio
 import click
@@ -191,7 +191,7 @@ class _Site:
             raise StatusError(StatusCode.PERMISSION_DENIED, "to make changes, pass --write to `trimaran console`")
 
     async def _run_task(self, name: str, exchange: _Exchange) -> None:
-        request = StringValue.FromString(form_of(StringValue).read(parse(await exchange.body())).SerializeToString())
+        request = cast(StringValue, form_of(StringValue).read(parse(await exchange.body())))
         only_reads = TASKS[name]
         if not only_reads:
             self._check_may_write()

@@ -4,7 +4,7 @@ A new job wakes several idle consumers (idle_line.py), and each failed claim is 
 race pauses briefly whenever it wakes, until it gets a job.
 
 Invariants: a take reads any foreign keys before the jobs, and a fixed number of others, however many jobs wait or have
-failed. It reads all claims only if they are few, or if a free job lies far before the last one (crowd.py).
+failed. It reads all claims only if they are few, or if crowd.py cannot show where the free jobs are.
 New jobs and retries that are due take turns by revision, so no clock can make one kind starve the other.
 """
 

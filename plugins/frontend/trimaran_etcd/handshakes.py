@@ -25,7 +25,7 @@ STEPS_MAX: Final = 16
 #: The same while connected clients need more than a round, about 3 ms. The thread may share its core with them.
 STEPS_BEHIND_MAX: Final = 4
 
-#: A fork waits for the current step. Otherwise the child could inherit a lock of OpenSSL that nobody releases.
+#: A fork waits for the current step. Otherwise the child could inherit an OpenSSL lock without the thread that holds it.
 _IN_OPENSSL: Final = threading.RLock()
 register_at_fork(before=_IN_OPENSSL.acquire, after_in_parent=_IN_OPENSSL.release, after_in_child=_IN_OPENSSL.release)
 

@@ -97,7 +97,7 @@ def test_backslashes_stay_in_names_prefixes_and_searches(member, gateway, open_p
 # -- one revision
 
 
-def test_show_and_the_next_page_read_the_list_and_the_key_anew(member, gateway, open_page):
+def test_show_and_the_next_page_read_the_list_and_the_key_again(member, gateway, open_page):
     gateway.put_many({b"pages/%02d" % number: b"old" for number in range(60)})
     page = open_page(member.url, "keys?key=pages/00")
     page.until_text("1 change\n", ".panel")
