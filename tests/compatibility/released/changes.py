@@ -155,4 +155,9 @@ REMOVED = [
 REMADE = ["trimaran.recipes.Claim", "trimaran.recipes.Job"]
 
 #: Packages and modules of which tests/public.py now lists only a part, or nothing. Their other names must still work.
-UNLISTED = []
+UNLISTED = [
+    "trimaran.node",
+    "trimaran_encrypted.files.open_stream",
+    "trimaran_testing.cluster",
+    "trimaran_testing.local",
+]

@@ -1,4 +1,4 @@
-"""Runs the `console` blocks of docs/move-from-etcd.md in order, and compares the output."""
+"""Runs the examples of docs/move-from-etcd.md, and compares the output."""
 
 from __future__ import annotations
 
@@ -9,9 +9,12 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
+import trustme
 
 from tests.build import PYTHONPATH, REPOSITORY
+from tests.project.examples.walkthrough import Reader
 from tests.servers import ETCDCTL_ENV, Server, etcd, free_port, require_tool, running, trimaran
+from tests.system.drills.world import steps
 
 pytestmark = pytest.mark.long
 
@@ -34,8 +37,87 @@ def test_migration_page_output_is_accurate(tmp_path: Path) -> None:
                 ports[port] = str(server.port)
             else:
                 ran += _run_block(block, ports, tmp_path)
-    assert ran >= 14
+    assert ran >= 13
     assert len(ports) == 3
+
+
+ETCD_YML = """
+name: {name}
+data-dir: etcd-data
+listen-client-urls: {client}
+advertise-client-urls: {client}
+listen-peer-urls: {peer}
+initial-advertise-peer-urls: {peer}
+initial-cluster: {cluster}
+client-transport-security: &files
+  cert-file: ../member.crt
+  key-file: ../member.key
+  trusted-ca-file: ../ca.crt
+  client-cert-auth: true
+peer-transport-security: *files
+"""
+
+
+@pytest.mark.cluster
+def test_three_members_move_with_their_certificates_and_users_and_roll_back(tmp_path):
+    require_tool("etcd")
+    folder, names = tmp_path / "work", ["db1", "db2", "db3"]
+    places = {f"{name}:{port}": f"127.0.0.1:{free_port()}" for name in names for port in (2379, 2380)}
+    _write_etcd_files(folder, names, places)
+    [copy], [start] = (steps("docs/move-from-etcd.md", drill) for drill in ("copy", "start"))
+    # The reader would replace the page's ports by those of one member.
+    copy, start = (re.sub(r"db\d:\d+", lambda found: places[found[0]], block) for block in (copy, start))
+    restore, serve = start.split("&&\n")
+    endpoints = ",".join(f"https://{places[f'{name}:2379']}" for name in names)
+    etcdctl = f"etcdctl --endpoints {endpoints} --cacert ca.crt --cert root.crt --key root.key"
+    as_root, as_app = f"{etcdctl} --user root:secret", f"{etcdctl} --user app:other"
+
+    def start_all(command):
+        for name in names:
+            reader.start(f"(cd {name} && exec {command})")
+
+    with Reader(folder, PASSWORD="secret") as reader:
+        reader.run("unset ETCDCTL_ENDPOINTS")
+        start_all("etcd --config-file etcd.yml")
+        reader.run(f"eventually '{etcdctl} endpoint health'")
+        for step in (
+            *("user add root:secret", "user grant-role root root", "user add app:other", "role add app"),
+            *("role grant-permission app readwrite app/ --prefix", "user grant-role app app", "put app/old 1"),
+            "auth enable",
+        ):
+            reader.run(f"{etcdctl} {step}")
+
+        reader.run(copy)
+        reader.run("kill $(jobs -p); wait")
+        for name in names:
+            own = restore.replace("--name db1", f"--name {name}")
+            own = own.replace(f"urls https://{places['db1:2380']}", f"urls https://{places[f'{name}:2380']}")
+            reader.run(f"cp moved.db {name} && (cd {name} && {own})")
+        start_all(serve.strip())
+        reader.run(f"eventually '{as_root.replace('etcdctl', 'trimaran')} doctor'")
+        reader.run(f"{as_app} put app/new 2 && {as_app} get app/ --prefix", "OK\napp/new\n2\napp/old\n1\n")
+        reader.run(f"{as_app} put other 3", "...\nError: etcdserver: permission denied\n")
+
+        reader.run("kill $(jobs -p); wait")
+        start_all("etcd --config-file etcd.yml")
+        reader.run(f"eventually '{as_root} alarm disarm'")
+        reader.run(f"eventually '{as_app} put app/back 4'")
+        reader.run(f"{as_app} get app/ --prefix", "app/back\n4\napp/old\n1\n")
+
+
+def _write_etcd_files(folder, names, places):
+    folder.mkdir()
+    authority = trustme.CA()
+    authority.cert_pem.write_to_path(folder / "ca.crt")
+    for name in ("member", "root"):
+        issued = authority.issue_cert("127.0.0.1", common_name=name)
+        issued.cert_chain_pems[0].write_to_path(folder / f"{name}.crt")
+        issued.private_key_pem.write_to_path(folder / f"{name}.key")
+    cluster = ",".join(f"{name}=https://{places[f'{name}:2380']}" for name in names)
+    for name in names:
+        client, peer = (f"https://{places[f'{name}:{port}']}" for port in (2379, 2380))
+        (folder / name).mkdir()
+        (folder / name / "etcd.yml").write_text(ETCD_YML.format(name=name, client=client, peer=peer, cluster=cluster))
 
 
 def _server(kind: str, tmp_path: Path, folder: str) -> Server:

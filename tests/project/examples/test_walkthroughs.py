@@ -6,6 +6,7 @@ from contextlib import closing
 import pytest
 
 from tests.doc_examples import commands
+from tests.lib.settings.sources import NONEMPTY
 from tests.project.examples.walkthrough import Reader, matches
 from tests.servers import REPOSITORY, require_tool
 from tests.system.drills.world import World, steps
@@ -30,8 +31,10 @@ ELSEWHERE = {
     "configuration.md": "apps/cli/test_pages.py",
     "design.md": "kernel/test_kernel_alone.py",
     "http.md": "plugins/frontend/etcd/gateway/test_docs.py",
+    "job-patterns.md": "project/examples/test_pages.py",
     "move-from-etcd.md": "project/examples/test_move_from_etcd.py",
     "multi-tenancy.md": "plugins/auth/test_oidc_provider.py",
+    "plugins/running.md": "project/examples/test_walkthroughs.py",
     "plugins/services.md": "project/examples/test_plugin_pages.py",
     "postgresql.md": "project/examples/test_walkthroughs.py",
     "state-file.md": "plugins/storage/test_reading.py",
@@ -63,6 +66,7 @@ def test_tutorial_works_with_etcdctl_too(folder):
 
 
 @pytest.mark.long
+@pytest.mark.cluster
 def test_postgresql_guide_works_as_shown(folder, postgres):
     with Reader(folder, DATABASE_URL=postgres.dsn()) as reader:
         reader.follow("docs/postgresql.md")
@@ -97,6 +101,19 @@ def test_three_machines_are_set_up_monitored_upgraded_and_repaired(operator):
             operator.run(block)
         operator.follow(page)
     operator.run("python check.py", "b'hello'")
+
+
+@pytest.mark.long
+@pytest.mark.cluster
+def test_plugin_is_added_to_three_running_machines(operator):
+    page = "docs/plugins/running.md"
+    [loop] = steps(page, "add")
+    (operator.folder / "nonempty.py").write_text(NONEMPTY)
+    operator.follow(ON_MACHINES[0])
+    operator.run(loop)
+    operator.follow(page)
+    for machine in ("db1", "db2", "db3"):
+        operator.run(f"trimaran put greeting '' --endpoints {machine}:2379", "Error: ... rejected by nonempty: ...")
 
 
 @pytest.mark.long

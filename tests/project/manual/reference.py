@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Iterator
-from enum import Enum
 
 from tests import public
 from tests.build import REPOSITORY
@@ -16,7 +15,6 @@ from tests.project.manual.python_api import defined_in, described, error_table, 
 from tests.project.manual.repeats import without_repeats
 from tests.project.manual.settings import plugin_options, settings
 from tests.project.manual.source import documentation, find
-from trimaran.member.base.config import MemberConfig
 
 FOLDER = REPOSITORY / "docs" / "reference"
 COMMAND = "python -m tests.project.manual.reference"
@@ -41,6 +39,16 @@ _INTERFACES = {
     "commands": (["commands"], ["trimaran_cli.api", *(f"trimaran_cli.api.{name}" for name in ("run", "Settings", "Failed"))]),
 }  # fmt: skip
 
+#: The interfaces that are not provisional as a whole. docs/guarantees.md has the table.
+_STABILITY = {
+    **dict.fromkeys(("storage", "transport", "auth"), "This interface is [stable]({})."),
+    "policy": "The interface of authorizers is [stable]({}). Those of admission checks and observers are **provisional**.",
+}
+_PROVISIONAL = "This interface is **provisional**: it [may change]({}) in any release."
+_MOSTLY_PROVISIONAL = (
+    "Unless a [stable interface](../guarantees.md#what-is-stable) uses them, these are **provisional**."
+)
+
 #: The pages for the public modules that have no place on another page: title, introduction and packages.
 _LIBRARIES = {
     "support.md": (
@@ -49,12 +57,6 @@ _LIBRARIES = {
         ("trimaran_support", "trimaran.disk"),
     ),
     "api.md": ("The etcd API", "Its messages and errors, and the types that plugins handle.", ("trimaran.api",)),
-    "node.md": (
-        "The members of a test cluster",
-        "The types of `nodes` and `configs` in a [`LocalCluster`](testing.md#localcluster). Applications use\n"
-        "[`trimaran.open_node`](client.md#open_node), which takes settings as keywords and returns a client.",
-        ("trimaran.node",),
-    ),
     "kernel.md": (
         "Other public modules",
         "Plugin loading, the types of the log and the state, metrics, encrypted files, and the [Django integration](../django.md).",
@@ -95,7 +97,8 @@ def pages() -> dict[str, str]:
             "Public imports",
             "Import these modules and names. A module's public names are those that it defines or re-exports, and that do not\n"
             "begin with an underscore. Everything else, including the other modules of these packages, is internal and may change\n"
-            "in any release. The [changelog](../../CHANGELOG.md) has an upgrade step for each public name that is removed.",
+            "in any release. The [changelog](../../CHANGELOG.md) has an upgrade step for each public name that is removed.\n"
+            "Only [some of these are stable](../guarantees.md#what-is-stable).",
             _imports(),
         ),
         "client.md": _page("`trimaran.client`", _CLIENT, _client()),
@@ -120,7 +123,8 @@ def pages() -> dict[str, str]:
     found |= {f"hooks/{name}.md": _interface(name) for name in _INTERFACES}
     for name, (title, introduction, packages) in _LIBRARIES.items():
         paths = [path for path in _without_heading(found.values()) if path.startswith(packages)]
-        found[name] = _page(title, introduction, (block for path in paths for block in _library(path)))
+        blocks = (block for path in paths for block in _library(path))
+        found[name] = _page(title, f"{introduction}\n\n{_MOSTLY_PROVISIONAL}", blocks)
     committed = committed_pages()
     return {name: with_notes(text, committed.get(name, "")) for name, text in without_repeats(found).items()}
 
@@ -143,8 +147,7 @@ def _library(path: str) -> Iterator[str]:
         names = {name.removeprefix(f"{path}.") for name in public.expand(path)} - {path}
         if others := sorted(names - {each.name for each in defined_in(path) if not is_generated}):
             yield f"{'Also exports' if blocks else 'Exports'} {_codes(others)}."
-    # NodeConfig takes some defaults from a private MemberConfig, so their values are filled in.
-    yield from (re.sub(r"_MEMBER\.(\w+)", lambda found: _member_default(found[1]), block) for block in blocks)
+    yield from blocks
 
 
 _BOTH_FORMS = (
@@ -196,11 +199,6 @@ def _errors() -> Iterator[str]:
     yield error_table([each for each in names if each not in general])
 
 
-def _member_default(name: str) -> str:
-    value = getattr(MemberConfig(), name)
-    return str(value) if isinstance(value, Enum) else repr(value)
-
-
 def _testing() -> Iterator[str]:
     yield from described(exported("trimaran_testing"))
     yield from _entries_below("trimaran_testing")
@@ -210,7 +208,8 @@ def _interface(name: str) -> str:
     guides, others = _INTERFACES[name]
     module = f"trimaran.hooks.{name}"
     links = ", ".join(f"[{guide}](../../plugins/{guide}.md)" for guide in guides)
-    introduction = f"{prose(documentation(find(module)))}\n\nGuide{'s' * (len(guides) > 1)}: {links}."
+    stability = _STABILITY.get(name, _PROVISIONAL).format("../../guarantees.md#what-is-stable")
+    introduction = f"{prose(documentation(find(module)))}\n\n{stability} Guide{'s' * (len(guides) > 1)}: {links}."
     own = defined_in(module) + (defined_in("trimaran.api.policy") if name == "policy" else [])  # which it re-exports
     if name == "policy":
         own += [find(f"{module}.{function}") for function in ("checked_opinion", "checked_admission")]
