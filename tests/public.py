@@ -63,6 +63,7 @@ PUBLIC = {
     ],
     "commands plugins": ["trimaran_cli.api"],
     "consensus plugins built on Raft": ["trimaran.raft.Config", "trimaran.raft.Raft"],
+    "the settings of a test cluster": ["trimaran.node.AutoCompactionMode", "trimaran.node.NodeConfig"],
     "files encrypted with a member's keys": [
         "trimaran_encrypted.Keyring",
         "trimaran_encrypted.Encryption",

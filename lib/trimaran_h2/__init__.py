@@ -14,5 +14,5 @@ It knows nothing of sockets, clocks or the content of requests. The server's sid
 (`trimaran_etcd.h2`).
 
 Neither the h2 library nor grpcio is used, because both are several times slower for small unary calls.
-`python -m tests.benchmark.http2` measures this; docs/performance.md has the results.
+`python -m tests.benchmark.http2` measures this; docs/decisions.md has the results.
 """

@@ -41,6 +41,8 @@ def test_migration_page_output_is_accurate(tmp_path: Path) -> None:
     assert len(ports) == 3
 
 
+DATA_DIR = "/var/lib/trimaran/data"
+[EDITS] = re.findall(r"```yaml\n(.*?)```", (REPOSITORY / "docs/move-from-etcd.md").read_text(), re.DOTALL)
 ETCD_YML = """
 name: {name}
 data-dir: etcd-data
@@ -67,7 +69,7 @@ def test_three_members_move_with_their_certificates_and_users_and_roll_back(tmp_
     [copy], [start] = (steps("docs/move-from-etcd.md", drill) for drill in ("copy", "start"))
     # The reader would replace the page's ports by those of one member.
     copy, start = (re.sub(r"db\d:\d+", lambda found: places[found[0]], block) for block in (copy, start))
-    restore, serve = start.split("&&\n")
+    restore = start.partition("&&\n")[0].replace(DATA_DIR, "trimaran-data")
     endpoints = ",".join(f"https://{places[f'{name}:2379']}" for name in names)
     etcdctl = f"etcdctl --endpoints {endpoints} --cacert ca.crt --cert root.crt --key root.key"
     as_root, as_app = f"{etcdctl} --user root:secret", f"{etcdctl} --user app:other"
@@ -93,7 +95,7 @@ def test_three_members_move_with_their_certificates_and_users_and_roll_back(tmp_
             own = restore.replace("--name db1", f"--name {name}")
             own = own.replace(f"urls https://{places['db1:2380']}", f"urls https://{places[f'{name}:2380']}")
             reader.run(f"cp moved.db {name} && (cd {name} && {own})")
-        start_all(serve.strip())
+        start_all("trimaran serve --config-file trimaran.yml")  # as the service does
         reader.run(f"eventually '{as_root.replace('etcdctl', 'trimaran')} doctor'")
         reader.run(f"{as_app} put app/new 2 && {as_app} get app/ --prefix", "OK\napp/new\n2\napp/old\n1\n")
         reader.run(f"{as_app} put other 3", "...\nError: etcdserver: permission denied\n")
@@ -117,7 +119,10 @@ def _write_etcd_files(folder, names, places):
     for name in names:
         client, peer = (f"https://{places[f'{name}:{port}']}" for port in (2379, 2380))
         (folder / name).mkdir()
-        (folder / name / "etcd.yml").write_text(ETCD_YML.format(name=name, client=client, peer=peer, cluster=cluster))
+        of_etcd = ETCD_YML.format(name=name, client=client, peer=peer, cluster=cluster)
+        (folder / name / "etcd.yml").write_text(of_etcd)
+        edited = of_etcd.replace("data-dir: etcd-data\n", EDITS.replace(DATA_DIR, "trimaran-data"))
+        (folder / name / "trimaran.yml").write_text(edited)
 
 
 def _server(kind: str, tmp_path: Path, folder: str) -> Server:

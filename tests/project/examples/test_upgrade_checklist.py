@@ -21,13 +21,18 @@ APPLICATION = "from store import store; import signal; print('open', flush=True)
 
 @pytest.mark.long
 @pytest.mark.parametrize("command", [MODULE, DJANGO], ids=["module", "django"])
-def test_command_finds_a_refused_setting_and_leaves_the_host_alone(command, tmp_path):
+def test_command_finds_a_refused_setting_and_upgrades_nothing(command, tmp_path):
     folder = shutil.copytree(EXAMPLES / "django_quickstart", tmp_path / "work")
     (folder / "store.py").write_text(STORE)
     (folder / "manage.py").write_text(MANAGE)
+    earlier = shlex.join([*previous_release(tmp_path), "python", "-c"])
+    command = command.replace("./data", "../data")
     variables = {"STORE": str(tmp_path / "data"), "BACKUP_URL": "backup", "DJANGO_SETTINGS_MODULE": "settings"}
     with Reader(folder, **variables) as reader:
-        reader.start(shlex.join([*previous_release(tmp_path), "python", "-c", APPLICATION]), "...\nopen\n")
+        reader.run(f"{earlier} 'from store import store; store.close()'")
+        reader.run(f"! (export BACKUP_URL=$PWD/backup; {command})")  # the store is closed
+
+        reader.start(f"{earlier} {shlex.quote(APPLICATION)}", "...\nopen\n")
         reader.run(command, "...\n...ConfigError: ...backup_url...\n")
         reader.run("BACKUP_URL=$PWD/backup")
         reader.run(command, "...\nthe settings work\n")

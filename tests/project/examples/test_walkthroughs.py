@@ -6,7 +6,7 @@ from contextlib import closing
 import pytest
 
 from tests.doc_examples import commands
-from tests.lib.settings.sources import NONEMPTY
+from tests.lib.settings.sources import documented
 from tests.project.examples.walkthrough import Reader, matches
 from tests.servers import REPOSITORY, require_tool
 from tests.system.drills.world import World, steps
@@ -108,12 +108,12 @@ def test_three_machines_are_set_up_monitored_upgraded_and_repaired(operator):
 def test_plugin_is_added_to_three_running_machines(operator):
     page = "docs/plugins/running.md"
     [loop] = steps(page, "add")
-    (operator.folder / "nonempty.py").write_text(NONEMPTY)
+    (operator.folder / "sessions.py").write_text(documented("first-plugin.md"))
     operator.follow(ON_MACHINES[0])
     operator.run(loop)
     operator.follow(page)
     for machine in ("db1", "db2", "db3"):
-        operator.run(f"trimaran put greeting '' --endpoints {machine}:2379", "Error: ... rejected by nonempty: ...")
+        operator.run(f"trimaran put sessions/ada x --endpoints {machine}:2379", "Error: ... rejected by sessions: ...")
 
 
 @pytest.mark.long

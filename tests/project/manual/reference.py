@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Iterator
+from enum import Enum
 
 from tests import public
 from tests.build import REPOSITORY
@@ -15,6 +16,7 @@ from tests.project.manual.python_api import defined_in, described, error_table, 
 from tests.project.manual.repeats import without_repeats
 from tests.project.manual.settings import plugin_options, settings
 from tests.project.manual.source import documentation, find
+from trimaran.member.base.config import MemberConfig
 
 FOLDER = REPOSITORY / "docs" / "reference"
 COMMAND = "python -m tests.project.manual.reference"
@@ -46,7 +48,7 @@ _STABILITY = {
 }
 _PROVISIONAL = "This interface is **provisional**: it [may change]({}) in any release."
 _MOSTLY_PROVISIONAL = (
-    "Unless a [stable interface](../guarantees.md#what-is-stable) uses them, these are **provisional**."
+    "These are **provisional**, except for the package `trimaran` itself, and what a [stable interface]({}) uses."
 )
 
 #: The pages for the public modules that have no place on another page: title, introduction and packages.
@@ -121,10 +123,11 @@ def pages() -> dict[str, str]:
         ),
     }
     found |= {f"hooks/{name}.md": _interface(name) for name in _INTERFACES}
+    stability = _MOSTLY_PROVISIONAL.format("../guarantees.md#what-is-stable")
     for name, (title, introduction, packages) in _LIBRARIES.items():
         paths = [path for path in _without_heading(found.values()) if path.startswith(packages)]
         blocks = (block for path in paths for block in _library(path))
-        found[name] = _page(title, f"{introduction}\n\n{_MOSTLY_PROVISIONAL}", blocks)
+        found[name] = _page(title, f"{introduction}\n\n{stability}", blocks)
     committed = committed_pages()
     return {name: with_notes(text, committed.get(name, "")) for name, text in without_repeats(found).items()}
 
@@ -147,7 +150,8 @@ def _library(path: str) -> Iterator[str]:
         names = {name.removeprefix(f"{path}.") for name in public.expand(path)} - {path}
         if others := sorted(names - {each.name for each in defined_in(path) if not is_generated}):
             yield f"{'Also exports' if blocks else 'Exports'} {_codes(others)}."
-    yield from blocks
+    # NodeConfig takes some defaults from a private MemberConfig, so their values are filled in.
+    yield from (re.sub(r"_MEMBER\.(\w+)", lambda found: _member_default(found[1]), block) for block in blocks)
 
 
 _BOTH_FORMS = (
@@ -197,6 +201,11 @@ def _errors() -> Iterator[str]:
     yield from described(general)
     yield "## Subclasses of `ApiError`"
     yield error_table([each for each in names if each not in general])
+
+
+def _member_default(name: str) -> str:
+    value = getattr(MemberConfig(), name)
+    return str(value) if isinstance(value, Enum) else repr(value)
 
 
 def _testing() -> Iterator[str]:

@@ -10,7 +10,7 @@ Invariants
   incomplete message gets window credit, above the hard one requests fail), one header block, and one frame of input.
 * Output that waits for windows (`pending_bytes`) has only the shared limit: a proxy's connection carries many clients.
 * Besides control frames, resets have a limit: those from the peer, and those that the peer makes us send.
-Source: RFC 9113; docs/performance.md for the measurements; CVE-2023-44487, -2025-8671.
+Source: RFC 9113; docs/decisions.md for the measurements; CVE-2023-44487, -2025-8671.
 """
 
 from __future__ import annotations
