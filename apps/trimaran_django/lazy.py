@@ -197,10 +197,11 @@ class WorkQueue(_Lazy, BlockingWorkQueue):
             return self.enqueue(value, delay_s=delay_s)
         source = source_of(self._inner)
         job_id = producer_of(source.client).new_id(seconds(delay_s))
-        if outbox.is_installed():
+        if not outbox.is_installed():
+            warn_of_missing_app()
+        if outbox.is_installed() and not outbox.is_yet_to_be_created(connection.alias):
             project_outbox().add(connection.alias, outbox.Row(job_id.decode(), self._full_name(), value))
         else:
-            warn_of_missing_app()
             enqueuing = partial(Enqueuing, source.client, source.keys, job_id, value, None)
             transaction.on_commit(lambda: complete_enqueuing(self._client, enqueuing()), using=using)
         return job_id.decode()

@@ -23,8 +23,10 @@ from typing import Any, Final, NamedTuple
 from django.apps import apps
 from django.db import DEFAULT_DB_ALIAS, OperationalError, ProgrammingError, connections, router, transaction
 from django.db.models import F
+from django.db.models.signals import pre_migrate
 
 from trimaran.api.errors import ApiError, NoSpace
+from trimaran.platforms import register_at_fork
 from trimaran_client.blocking.adapters import inner_of, portal_of
 from trimaran_client.blocking.client import BlockingClient
 from trimaran_client.blocking.queues import complete_enqueuing
@@ -51,6 +53,12 @@ SWEEP_S = (5.0, 15.0)
 _PAGE_ROWS: Final = 16
 #: The server is asked whether it accepts a larger value, while the transaction can still roll back.
 _LARGE_BYTES: Final = 64 * 1024
+
+#: The databases that `migrate` is working on.
+_MIGRATING: Final[set[str]] = set()
+#: A fork waits while a sweeper has this.
+_NO_FORK: Final = threading.Lock()
+register_at_fork(before=_NO_FORK.acquire, after_in_parent=_NO_FORK.release, after_in_child=_NO_FORK.release)
 
 
 class Row(NamedTuple):
@@ -79,6 +87,19 @@ def databases() -> list[str]:
     return [alias for alias in real_databases() if router.allow_migrate_model(alias, _rows(alias).model)]
 
 
+def note_migration(signal: Any, using: str, **_: object) -> None:
+    """A receiver of `pre_migrate` and `post_migrate`."""
+    if signal is pre_migrate:
+        _MIGRATING.add(using)
+    else:
+        _MIGRATING.discard(using)
+
+
+def is_yet_to_be_created(alias: str) -> bool:
+    """Whether the caller is a migration that runs before the table's own. Django orders unrelated ones by their app's name."""
+    return alias in _MIGRATING and _TABLE not in connections[alias].introspection.table_names()
+
+
 def _rows(alias: str) -> Any:
     return apps.get_model("trimaran", "Outbox").objects.using(alias)
 
@@ -90,7 +111,27 @@ def _naming_the_migration(alias: str) -> Iterator[None]:
     except (OperationalError, ProgrammingError) as error:
         if _TABLE not in str(error):
             raise
-        raise type(error)(f"{error}: run `manage.py migrate --database {alias}` to create that table") from error
+        step = f"run `manage.py migrate --database {alias}` to create that table"
+        if alias not in databases():
+            step = f'let your router\'s allow_migrate accept the app label "trimaran" there, and {step}'
+        raise type(error)(f"{error}: {step}") from error
+
+
+@contextmanager
+def _briefly_connected(alias: str) -> Iterator[None]:
+    """For a sweeper's queries. No process may fork while it has a SQLite file open, as a server's master would.
+
+    The child would inherit SQLite's record of the file's locks, but not the locks, and could lose its commits.
+    """
+    connection = connections[alias]
+    if connection.vendor != "sqlite":
+        yield
+        return
+    with _NO_FORK:
+        try:
+            yield
+        finally:
+            connection.close()
 
 
 def find(alias: str, job_id: str) -> Row | None:
@@ -165,12 +206,13 @@ class Outbox:
             seen_at = SYSTEM.boot_time()
             row = find(alias, job_id)
             if row is not None and self._add_job(self._hurried, row, seen_at):
-                self._forget(self._hurried, alias, [row])
+                self._delete(alias, [row])
+                self._expire_marks(self._hurried, [row])
         except Exception as error:
             if self._is_strict:
                 raise
             LOG.warning("job %s may stay in the table %s for now, and is sent from there: %r", job_id, _TABLE, error)
-            if not self._is_refusal(error):
+            if not (self._is_refusal(error) or isinstance(error, NoSpace)):
                 self._skips_until = SYSTEM.monotonic() + _HOOK_S
             self.start_sweeper(alias)
 
@@ -182,15 +224,16 @@ class Outbox:
         complete_enqueuing(store, Enqueuing(inner_of(store), QueueKeys(row.queue), row.id.encode(), row.value, once))
         return True
 
-    def _forget(self, store: BlockingClient, alias: str, sent: Sequence[Row]) -> None:
+    def _delete(self, alias: str, sent: Sequence[Row]) -> None:
         with connections[alias].cursor() as cursor:  # the model's `delete` would load the rows for any global receiver
             places = ", ".join(["%s"] * len(sent))
             cursor.execute(f"DELETE FROM {_TABLE} WHERE id IN ({places})", [row.id for row in sent])  # noqa: S608
 
-        def expire_marks(lease_id: int) -> None:
+    def _expire_marks(self, store: BlockingClient, sent: Sequence[Row]) -> None:
+        def write(lease_id: int) -> None:
             store.txn(success=[Put(row.mark, row.id.encode(), lease_id) for row in sent])
 
-        write_expiring(store, _MARK_S, expire_marks, len(sent))
+        write_expiring(store, _MARK_S, write, len(sent))
 
     # -- the sweepers
 
@@ -233,30 +276,48 @@ class Outbox:
         return problems
 
     def _has_table(self, alias: str) -> bool:
-        if alias not in self._migrated and _TABLE in connections[alias].introspection.table_names():
-            self._migrated.add(alias)
+        with _briefly_connected(alias):
+            if alias not in self._migrated and _TABLE in connections[alias].introspection.table_names():
+                self._migrated.add(alias)
         return alias in self._migrated
 
     def _send_all(self, alias: str, problems: set[str]) -> None:
-        rows = _rows(alias)
         store = self._store.using(timeout_s=_SWEEPER_S)
+        full: set[bytes] = set()  # a limit may apply to only some queues
         after = ""
-        while ids := list(rows.filter(id__gt=after).order_by("id").values_list("id", flat=True)[:_PAGE_ROWS]):
-            after = ids[-1]
-            page = rows.filter(id__in=ids).order_by("id")
+        while True:
             seen_at = SYSTEM.boot_time()
-            page.update(retries=F("retries") + 1)  # this fails on a replica, whose rows may have been sent long ago
+            after, page = _next_page(alias, after, full)
+            if not after:
+                return
             sent = []
-            for row in _read(page):
+            for row in page:
                 try:
-                    if self._add_job(store, row, seen_at):
+                    if row.queue not in full and self._add_job(store, row, seen_at):
                         sent.append(row)
+                except NoSpace as error:
+                    full.add(row.queue)
+                    problems.add(f"the jobs of the queue {row.queue!r} stay in the table {_TABLE}: {error}")
                 except ApiError as error:
                     if not self._is_refusal(error):
                         raise
                     problems.add(f"the store refuses job {row.id}, which stays in the table {_TABLE}: {error}")
             if sent:
-                self._forget(store, alias, sent)
+                with _briefly_connected(alias):
+                    self._delete(alias, sent)
+                self._expire_marks(store, sent)
+
+
+def _next_page(alias: str, after: str, skipped_queues: set[bytes]) -> tuple[str, list[Row]]:
+    """The last ID of the page, which is empty at the end, and those of its rows that still exist."""
+    with _briefly_connected(alias):
+        later = _rows(alias).filter(id__gt=after).exclude(queue__in=skipped_queues)
+        ids = list(later.order_by("id").values_list("id", flat=True)[:_PAGE_ROWS])
+        if not ids:
+            return "", []
+        page = _rows(alias).filter(id__in=ids).order_by("id")
+        page.update(retries=F("retries") + 1)  # this fails on a replica, whose rows may have been sent long ago
+        return ids[-1], _read(page)
 
 
 _OUTBOXES: Final[dict[Process, tuple[BlockingClient, Outbox]]] = {}

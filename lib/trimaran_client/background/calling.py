@@ -118,7 +118,11 @@ def _is_handler(frame: FrameType, caller: FrameType) -> bool:
 
 def run_in_shared_loop(claim: InnerClaim, call: Awaitable[object]) -> object:
     """Block until the call has ended, and return its result. It is cancelled if the claim is lost."""
-    return shared_loop().run(_until_lost(claim, call))
+    claim.is_in_shared_loop = True
+    try:
+        return shared_loop().run(_until_lost(claim, call))
+    finally:
+        claim.is_in_shared_loop = False
 
 
 async def _until_lost(claim: InnerClaim, call: Awaitable[object]) -> object:

@@ -1,8 +1,9 @@
 """Recognizes a job that a pool's child starts by accident, while it imports the program's modules.
 
-With the start methods `spawn` and `forkserver`, a child imports the main module again, and the module of each function that
-it is given. A server such as uvicorn starts its workers in the same way, and those must get their jobs. So the child's target
-decides, which is known only after the main module has been imported. multiprocessing has no public way to ask for either.
+With the start methods `spawn` and `forkserver`, a child or its fork server imports the main module again, and the child
+imports the module of each function that it is given. A server such as uvicorn spawns its workers in the same way, and those
+must get their jobs. So the child's target decides, which is known only after the main module has been imported.
+multiprocessing has no public way to ask for either.
 Source: CPython Lib/multiprocessing/spawn.py, forkserver.py and process.py (behaviour).
 """
 

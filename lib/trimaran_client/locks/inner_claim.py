@@ -57,6 +57,8 @@ class InnerClaim:
         self.create_revision = 0
         #: From the response that showed that it is held.
         self.token_base = 0
+        #: Whether its holder's thread waits for a coroutine in the loop that async jobs share.
+        self.is_in_shared_loop = False
         #: Whether the first attempt to delete its key has found it gone. A later one may find the first one's deletion.
         self.was_gone = False
         #: A request other than `leave` deletes its key, and finds out itself whether that was gone before.

@@ -186,6 +186,9 @@ class ConsumingWorker(BaseWorker):
             with anyio.move_on_after(self._patience_s) as waiting:
                 await self._function.call(claim, self._adapt(job), may_leave_thread=True)
             if waiting.cancelled_caught:
+                # As for an async function: further jobs would only use up their attempts in a blocked loop.
+                while claim.is_in_shared_loop:  # noqa: ASYNC110
+                    await anyio.sleep(RETRY_S)
                 LOG.warning("%s continues without the thread that is still running job %s", self._what, job.id)
                 return TimeoutError("it took longer than time_limit_s")
         except (Exception, asyncio.CancelledError) as error:  # the function may have awaited a cancelled task

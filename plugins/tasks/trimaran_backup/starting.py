@@ -146,9 +146,9 @@ class BackupStart:
 
     @property
     def _how_to_restore(self) -> str:
-        if _is_alone(self._config, self._plugins):
-            return "move the directory away, and pass backup_restore in every process"
-        return f"move the directory away, and restore it with {self._restore_command} (or `trimaran cluster restore`)"
+        is_alone = _is_alone(self._config, self._plugins)
+        other_way = "pass backup_restore in every process" if is_alone else "`trimaran cluster restore`"
+        return f"move the directory away, and restore it with {self._restore_command} (or {other_way})"
 
     @property
     def _restore_command(self) -> str:

@@ -1,7 +1,9 @@
 """A job of `enqueue_on_commit` exists if and only if its transaction has committed."""
 
+import os
 import socket
 import subprocess
+import threading
 from contextlib import suppress
 from pathlib import Path
 from unittest.mock import patch
@@ -103,7 +105,7 @@ def check_started_process_sends_a_backlog_once_beside_other_senders():
 
 
 def check_job_is_added_once_wherever_its_process_is_killed():
-    for step in ("_add_job", "_forget"):
+    for step in ("_add_job", "_delete"):
         program = f"""
 import os, of_outbox
 from django.db import transaction
@@ -168,6 +170,69 @@ def check_large_job_is_refused_before_the_commit_and_a_refused_row_blocks_no_oth
     assert (len(sweep()), finish_all(), rows()) == (20, ids, 20)
 
 
+def check_full_queue_holds_up_no_other():
+    def is_limited(client, enqueuing):
+        attempts.append(enqueuing)
+        if len(attempts) == 1:
+            raise errors.NoSpace
+        return complete_enqueuing(client, enqueuing)
+
+    attempts, complete_enqueuing = [], outbox.complete_enqueuing
+    mail = store.work_queue("mail")
+    ids = left_behind(40)
+    with suppress(ZeroDivisionError), transaction.atomic():
+        transaction.on_commit(lambda: 1 / 0)
+        mail.enqueue_on_commit(b"")
+    with patch.object(outbox, "complete_enqueuing", is_limited):
+        assert (len(sweep()), len(attempts), mail.count(), rows()) == (1, 2, 1, 40)
+    assert (sweep(), finish_all()) == (set(), ids)
+
+
+def check_forked_child_inherits_no_open_sqlite_file_from_a_sweeper():
+    def sweep_until_done():
+        while not done.is_set():
+            sweep()
+
+    def has_database_open():
+        database = os.stat("db")
+        for descriptor in range(256):
+            with suppress(OSError):
+                if os.path.samestat(os.fstat(descriptor), database):
+                    return True
+        return False
+
+    def fork_often():
+        try:
+            for _ in range(100):
+                if not (child := os.fork()):
+                    os._exit(has_database_open())
+                assert os.waitpid(child, 0)[1] == 0
+        finally:
+            done.set()
+
+    Path("db").touch()  # for PostgreSQL, whose sweeper must not keep a fork waiting either
+    left_behind(100)
+    connections.close_all()
+    done = threading.Event()
+    assert together(sweep_until_done, fork_often) == [None, None]
+
+
+def check_migration_that_runs_before_the_outbox_adds_its_job():
+    Path("early/migrations").mkdir(parents=True)
+    Path("early/migrations/__init__.py").touch()
+    Path("early/migrations/0001_initial.py").write_text("""
+from django.db import migrations
+from of_outbox import orders
+
+class Migration(migrations.Migration):
+    operations = [migrations.RunPython(lambda *_: orders.enqueue_on_commit(b""))]
+""")
+    assert manage("migrate", "trimaran", "zero", "-v0").wait() == 0
+    Path("settings.py").write_text(Path("settings.py").read_text() + "INSTALLED_APPS += ['early']")
+    assert manage("migrate", "-v0").wait() == 0
+    assert (len(finish_all()), rows()) == (1, 0)
+
+
 def check_job_can_be_cancelled_while_it_is_a_row():
     with transaction.atomic():
         assert orders.cancel(orders.enqueue_on_commit(b""))
@@ -190,6 +255,12 @@ def check_missing_table_or_app_names_the_step():
     assert "no issues" in checked()
     sql("DROP TABLE trimaran_outbox")
     with raises(DatabaseError, "manage.py migrate"), transaction.atomic():
+        orders.enqueue_on_commit(b"")
+    with (
+        patch.object(outbox.router, "allow_migrate", return_value=False),
+        raises(DatabaseError, "router's allow_migrate"),
+        transaction.atomic(),
+    ):
         orders.enqueue_on_commit(b"")
     settings = Path("settings.py").read_text() + "ROOT_URLCONF = 'urls'"
     Path("urls.py").write_text("import of_tasks\nurlpatterns = []")

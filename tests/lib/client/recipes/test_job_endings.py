@@ -286,3 +286,23 @@ async def test_queue_takes_and_counts_only_its_own_jobs(end):
         assert (await queue.count(), (await consume(queue)).id) == (1, job_id)
         await assert_empty(queue)
         assert (await queue.stats(), await keys(client, "")) == (QueueStats(0, 0, 0, 0, 0), others)
+
+
+def test_coroutine_of_an_ordinary_function_that_blocks_the_shared_loop_costs_no_other_job_an_attempt(node, monkeypatch):
+    async def block_the_loop():
+        until(lambda: running[0].lost)
+        next_job_began.wait(2)  # far longer than the consumer's patience with a thread
+        overlapped.append(next_job_began.is_set())
+
+    def run(job):
+        running.append(job)
+        return block_the_loop() if job.value == b"blocks" else next_job_began.set()
+
+    monkeypatch.setattr("trimaran_client.queues.consumer.GRACE_S", 0)
+    running, overlapped, next_job_began = [], [], threading.Event()
+    queue = node.work_queue("jobs", time_limit_s=1, attempts_max=1)
+    queue.enqueue(b"blocks")
+    queue.enqueue(b"next")
+    queue.consume(run)
+    until(lambda: overlapped and next_job_began.is_set())
+    assert overlapped == [False]

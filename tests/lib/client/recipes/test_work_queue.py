@@ -113,17 +113,28 @@ class Refusing(View):
         return await self.inner.do(op)
 
 
-@pytest.mark.parametrize("call", ["release", "ack"])
-async def test_block_that_catches_a_failed_release_or_acknowledgement_keeps_the_job(end, call):
+@pytest.mark.parametrize(("call", "error"), [("release", errors.TimeoutLeaderTransfer), ("ack", errors.NoSpace)])
+async def test_block_that_catches_a_failed_release_or_acknowledgement_keeps_the_job(end, call, error):
+    async with clients(end, 1) as [client]:
+        refusing = Refusing(client.backend)
+        queue = WorkQueue(Client(refusing), end.key("q"))
+        await queue.enqueue(b"job")
+        async with queue.take() as job:
+            refusing.error = error()
+            with pytest.raises(error):
+                await (job.release() if call == "release" else job.ack(Put(end.key("result"))))
+        assert await queue.count() == 1
+
+
+async def test_job_is_released_although_the_store_has_just_filled_up(end):
     async with clients(end, 1) as [client]:
         refusing = Refusing(client.backend)
         queue = WorkQueue(Client(refusing), end.key("q"))
         await queue.enqueue(b"job")
         async with queue.take() as job:
             refusing.error = errors.NoSpace()
-            with pytest.raises(errors.NoSpace):
-                await (job.release() if call == "release" else job.ack(Put(end.key("result"))))
-        assert await queue.count() == 1
+            await job.release()
+        assert (refusing.error, await queue.count(), (await queue.stats()).running) == (None, 1, 0)
 
 
 async def test_only_one_of_two_concurrent_acknowledgements_reports_success(end):
