@@ -53,11 +53,13 @@ SWEEP_S = (5.0, 15.0)
 _PAGE_ROWS: Final = 16
 #: The server is asked whether it accepts a larger value, while the transaction can still roll back.
 _LARGE_BYTES: Final = 64 * 1024
+#: How long a sweeper waits for another writer of a SQLite file. That may itself be waiting to fork.
+_BUSY_S: Final = 1.0
 
 #: The databases that `migrate` is working on.
 _MIGRATING: Final[set[str]] = set()
 #: A fork waits while a sweeper has this.
-_NO_FORK: Final = threading.Lock()
+_NO_FORK: Final = threading.RLock()
 register_at_fork(before=_NO_FORK.acquire, after_in_parent=_NO_FORK.release, after_in_child=_NO_FORK.release)
 
 
@@ -158,6 +160,8 @@ class Outbox:
         self._sweepers: dict[str, threading.Thread] = {}
         #: The databases that are known to have the table.
         self._migrated: set[str] = set()
+        #: For each database, the queues that had no space. Their new rows wait behind the old ones.
+        self._full: dict[str, set[bytes]] = {}
 
     def add(self, alias: str, row: Row) -> None:
         """Call this inside the transaction."""
@@ -169,7 +173,7 @@ class Outbox:
         connection = connections[alias]
         # Django runs hooks only if `atomic` itself commits, and not after a manual commit. A test captures them.
         if connection.in_atomic_block and (connection.commit_on_exit or self._is_strict):
-            transaction.on_commit(partial(self._send_committed, alias, row.id), using=alias)
+            transaction.on_commit(partial(self._send_committed, alias, row.id, row.queue), using=alias)
         else:
             self.start_sweeper(alias)
 
@@ -195,9 +199,9 @@ class Outbox:
 
     # -- sending
 
-    def _send_committed(self, alias: str, job_id: str) -> None:
+    def _send_committed(self, alias: str, job_id: str, queue: bytes) -> None:
         """Never raises: the transaction has committed, and Django would skip its other hooks."""
-        if SYSTEM.monotonic() < self._skips_until:
+        if SYSTEM.monotonic() < self._skips_until or queue in self._full.get(alias, ()):
             self.start_sweeper(alias)
             return
         try:
@@ -212,7 +216,9 @@ class Outbox:
             if self._is_strict:
                 raise
             LOG.warning("job %s may stay in the table %s for now, and is sent from there: %r", job_id, _TABLE, error)
-            if not (self._is_refusal(error) or isinstance(error, NoSpace)):
+            if isinstance(error, NoSpace):
+                self._full.setdefault(alias, set()).add(queue)
+            elif not self._is_refusal(error):
                 self._skips_until = SYSTEM.monotonic() + _HOOK_S
             self.start_sweeper(alias)
 
@@ -249,6 +255,8 @@ class Outbox:
         connection = connections[alias]  # this thread's own
         # It must not open Django's pool, which forked workers would then share. And its deletions must last.
         options = {name: value for name, value in connection.settings_dict["OPTIONS"].items() if name != "pool"}
+        if connection.vendor == "sqlite":
+            options["timeout"] = _BUSY_S
         connection.settings_dict = connection.settings_dict | {"OPTIONS": options, "AUTOCOMMIT": True}
         logged: set[str] = set()
         while not portal_of(self._store).is_closing:
@@ -289,6 +297,7 @@ class Outbox:
             seen_at = SYSTEM.boot_time()
             after, page = _next_page(alias, after, full)
             if not after:
+                self._full[alias] = full
                 return
             sent = []
             for row in page:

@@ -125,6 +125,14 @@ def run_in_shared_loop(claim: InnerClaim, call: Awaitable[object]) -> object:
         claim.is_in_shared_loop = False
 
 
+async def until_shared_loop_is_free(claim: InnerClaim) -> None:
+    """Returns at once if the claim's holder does not use that loop."""
+    if claim.is_in_shared_loop:
+        has_responded = shared_loop().probe()
+        while not has_responded.is_set():  # noqa: ASYNC110
+            await anyio.sleep(_LOSS_POLL_S)
+
+
 async def _until_lost(claim: InnerClaim, call: Awaitable[object]) -> object:
     """Run the call until the claim is lost."""
     cancelling = asyncio.create_task(_cancel_when_lost(claim, asyncio.current_task()))

@@ -74,6 +74,12 @@ class SharedLoop:
         caught = asyncio.run_coroutine_threadsafe(self._as_run(call), self.loop).result()
         return caught.take()
 
+    def probe(self) -> threading.Event:
+        """An event that is set as soon as nothing blocks the loop."""
+        has_responded = threading.Event()
+        self.loop.call_soon_threadsafe(has_responded.set)
+        return has_responded
+
     async def _as_run(self, call: Awaitable[object]) -> Caught:
         run = SharedRun(self)
         CURRENT_RUN.set(run)

@@ -19,7 +19,7 @@ import anyio.from_thread
 import anyio.lowlevel
 
 from trimaran.api.errors import ApiError
-from trimaran_client.background.calling import JobFunction
+from trimaran_client.background.calling import JobFunction, until_shared_loop_is_free
 from trimaran_client.background.handle import Handle
 from trimaran_client.background.worker import BaseWorker
 from trimaran_client.calls.outage import RETRY_S, is_closed, is_outage
@@ -186,10 +186,8 @@ class ConsumingWorker(BaseWorker):
             with anyio.move_on_after(self._patience_s) as waiting:
                 await self._function.call(claim, self._adapt(job), may_leave_thread=True)
             if waiting.cancelled_caught:
-                # As for an async function: further jobs would only use up their attempts in a blocked loop.
-                while claim.is_in_shared_loop:  # noqa: ASYNC110
-                    await anyio.sleep(RETRY_S)
                 LOG.warning("%s continues without the thread that is still running job %s", self._what, job.id)
+                await until_shared_loop_is_free(claim)  # further jobs would only use up their attempts there
                 return TimeoutError("it took longer than time_limit_s")
         except (Exception, asyncio.CancelledError) as error:  # the function may have awaited a cancelled task
             await anyio.lowlevel.checkpoint_if_cancelled()

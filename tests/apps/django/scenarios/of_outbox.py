@@ -185,7 +185,13 @@ def check_full_queue_holds_up_no_other():
         mail.enqueue_on_commit(b"")
     with patch.object(outbox, "complete_enqueuing", is_limited):
         assert (len(sweep()), len(attempts), mail.count(), rows()) == (1, 2, 1, 40)
+    with patch.object(outbox.Outbox, "start_sweeper"), transaction.atomic():
+        ids.append(orders.enqueue_on_commit(b""))
+    assert orders.count() == 0  # it does not overtake the others
     assert (sweep(), finish_all()) == (set(), ids)
+    with transaction.atomic():
+        orders.enqueue_on_commit(b"")
+    assert orders.count() == 1
 
 
 def check_forked_child_inherits_no_open_sqlite_file_from_a_sweeper():

@@ -1,5 +1,6 @@
 """How a delivery ends other than by success or failure: deferred, stopped, timed out, abandoned, or finished late."""
 
+import asyncio
 import signal
 import sys
 import threading
@@ -306,3 +307,18 @@ def test_coroutine_of_an_ordinary_function_that_blocks_the_shared_loop_costs_no_
     queue.consume(run)
     until(lambda: overlapped and next_job_began.is_set())
     assert overlapped == [False]
+
+
+def test_coroutine_that_outlasts_its_cancellation_in_a_free_loop_holds_up_no_other_job(node, monkeypatch):
+    async def ignore_cancellation():
+        while not next_job_began.is_set():
+            with suppress(asyncio.CancelledError):
+                await asyncio.sleep(0.05)
+
+    monkeypatch.setattr("trimaran_client.queues.consumer.GRACE_S", 0)
+    next_job_began = threading.Event()
+    queue = node.work_queue("jobs", time_limit_s=1, attempts_max=1)
+    queue.enqueue(b"hangs")
+    queue.enqueue(b"next")
+    queue.consume(lambda job: ignore_cancellation() if job.value == b"hangs" else next_job_began.set())
+    until(next_job_began.is_set)
