@@ -136,6 +136,7 @@ def test_both_forms_of_a_recipe_have_the_same_docstrings(name):
 def test_each_recipe_that_the_guides_call_has_an_example():
     guides = "".join(page.read_text() for page in (REPOSITORY / "docs").glob("*.md"))
     called = set(re.findall(r"\brecipes\.(\w+)\(", guides)) - {"Endpoint"}
+    called |= set(re.findall(r"`(\w+_blocking)\(store\b", guides))  # in the table of further recipes
     assert len(called) > 8
     assert [name for name in called if not shows_blocking_code(inspect.getdoc(getattr(trimaran.recipes, name)))] == []
 
