@@ -28,6 +28,7 @@ called() {
   esac
 }
 ssh() { called ssh "$@"; }; scp() { called scp "$@"; }; trimaran() { called trimaran "$@"; }; sleep() { :; }
+python() { called python "$@"; }
 """
 #: Commands whose failure is a result that the block expects.
 PROBE = re.compile(r"is-active|trimaran check")

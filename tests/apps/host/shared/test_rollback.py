@@ -41,3 +41,22 @@ def test_rollback_is_cancelled_while_a_newer_process_has_joined(tmp_path, monkey
     run.write_terms(NEWER)
     with run.add_client(OLDER.digest):
         trio.run(main)
+
+
+def test_downgrade_right_after_an_upgrade_is_not_taken_for_finished(tmp_path):
+    """Until the upgrade is saved, the state store still has the older version."""
+
+    async def main():
+        async with trimaran.open_node(data_dir=tmp_path) as client:
+            member = client.node.member
+            await client.maintenance.downgrade_enable(str(OLDER_VERSION))
+            await rollback.finish_downgrade(client.node)
+            await client.maintenance.downgrade_cancel()
+            while member.machine.version.current != NEWER_VERSION:
+                await trio.lowlevel.checkpoint()
+            assert member.storage_version == NEWER_VERSION
+            await client.maintenance.downgrade_enable(str(OLDER_VERSION))
+            await rollback.finish_downgrade(client.node)
+            assert member.machine.version.current == OLDER_VERSION
+
+    trio.run(main)
