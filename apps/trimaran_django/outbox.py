@@ -239,7 +239,12 @@ class Outbox:
         def write(lease_id: int) -> None:
             store.txn(success=[Put(row.mark, row.id.encode(), lease_id) for row in sent])
 
-        write_expiring(store, _MARK_S, write, len(sent))
+        try:
+            write_expiring(store, _MARK_S, write, len(sent))
+        except NoSpace as error:  # such as a limit of leases. The jobs have been added, so their queues are not full
+            if self._is_strict:
+                raise
+            LOG.warning("the keys under .once/ of %d sent jobs will not expire: %s", len(sent), error)
 
     # -- the sweepers
 

@@ -194,6 +194,15 @@ def check_full_queue_holds_up_no_other():
     assert orders.count() == 1
 
 
+def check_refused_lease_holds_up_no_job():
+    ids = left_behind(40)
+    with patch.object(outbox, "write_expiring", side_effect=errors.NoSpace):
+        assert sweep() == set()
+        with transaction.atomic():
+            ids += [orders.enqueue_on_commit(b"") for _ in range(2)]
+    assert (finish_all(), rows()) == (ids, 0)
+
+
 def check_forked_child_inherits_no_open_sqlite_file_from_a_sweeper():
     def sweep_until_done():
         while not done.is_set():
