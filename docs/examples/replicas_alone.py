@@ -70,6 +70,7 @@ async def main():
         for kind, request in USERS:
             await wait_for(proposal(first.member, kind, request.SerializeToString()))
         await put(first, "root", b"greeting", b"hello")
+        await wait_for(second.member.read)  # until it knows that authentication is on, it does not identify callers
         await put(second, "eve", b"greeting", b"goodbye")
         await wait_for(third.member.read)  # until it has every acknowledged write
         print(pb.KeyValue.FromString(third.member.store.get(b"greeting")).value)
