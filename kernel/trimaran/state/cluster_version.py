@@ -37,6 +37,13 @@ class Step(NamedTuple):
         return encode_version(self.before) + encode_version(self.after)
 
 
+class Span(NamedTuple):
+    """The versions of a run of entries: replaying them needs `highest`, and the state after them has `last`."""
+
+    highest: Version
+    last: Version
+
+
 def decode_step(body: bytes) -> Step:
     """Raises EntryError."""
     if len(body) != 2 * _VERSION.size:
@@ -59,6 +66,7 @@ def decode_version(data: bytes) -> Version:
 class ClusterVersion:
     """Attributes:
     current: the cluster's version.
+    highest: its highest value since the last `take_span`.
     target: the target of a downgrade in progress; None without one.
     is_timed: `allows(Kind.TIMED)`, which each applied entry needs.
     is_below_floor: `current < FLOOR`, which each proposal needs.
@@ -67,7 +75,7 @@ class ClusterVersion:
 
     def __init__(self, understood: Sequence[Version] = VERSIONS) -> None:
         self.understood = understood
-        self.current = understood[0]
+        self.current = self.highest = understood[0]
         self.is_timed = self.allows(Kind.TIMED)
         self.is_below_floor = self.current < FLOOR
         self.target: Version | None = None
@@ -91,8 +99,15 @@ class ClusterVersion:
 
     def _move_to(self, version: Version) -> None:
         self.current = version
+        self.highest = max(self.highest, version)
         self.is_timed = self.allows(Kind.TIMED)
         self.is_below_floor = self.current < FLOOR
+
+    def take_span(self) -> Span:
+        """The versions of the entries since the last call."""
+        span = Span(self.highest, self.current)
+        self.highest = self.current
+        return span
 
     def objection(self, version: Version) -> str:
         """Why this build cannot join a cluster at `version`; "" if it can."""

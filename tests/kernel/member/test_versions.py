@@ -101,6 +101,26 @@ def test_numbers_in_the_log_never_change() -> None:
 # Upgrades.
 
 
+def test_an_upgrade_counts_for_the_storage_version_until_its_downgrade_is_saved() -> None:
+    """A start replays the unsaved entries, and the older build stops at the upgrade."""
+    cluster = cluster_of((OLD, NEW), (OLD, NEW), (OLD,))
+    slow = cluster.followers[0]
+    slow.commit = lambda: None  # its state store lags
+    for peer in cluster.peers.values():
+        run_build(peer, OLD, NEW)
+    cluster.run(5.0)
+    assert versions(cluster) == {NEW}
+    downgrade(cluster, ENABLE, str(OLD))
+    cluster.run(5.0)
+    member = slow.member
+    assert (member.machine.version.current, member.saved_version, member.storage_version) == (OLD, OLD, NEW)
+    batch = member.take_batch()
+    assert member.storage_version == NEW
+    slow.store.commit(batch)
+    member.batch_committed(batch)
+    assert member.storage_version == OLD
+
+
 def test_the_version_rises_once_every_member_runs_the_newer_build() -> None:
     cluster = cluster_of((OLD, NEW), (OLD, NEW), (OLD,))
     assert versions(cluster) == {OLD}
