@@ -69,6 +69,8 @@ class Transactions:
         #: How many it has run, and how many it had run when the last transaction ended.
         self.statements = 0
         self._ended_at = 0
+        #: Whether the store has not confirmed the locks in time, so that their release would probably hang too.
+        self._is_store_silent = False
         #: An ordered set: a session comes after its locks.
         self._kept: dict[Dependent, None] = {}
         self._by_name: dict[Hashable, dict[Dependent, None]] = {}
@@ -137,12 +139,15 @@ class Transactions:
             except sys.modules["django.db"].Error:
                 connection.close()
             raise
+        self._is_store_silent = SYSTEM.monotonic() >= ends_at
 
     def _end(self) -> None:
         try:
             self._ended_at = self.statements
             self._by_name.clear()
-            ends_at = SYSTEM.monotonic() + _RELEASING_S
+            patience_s = 0.0 if self._is_store_silent else _RELEASING_S
+            self._is_store_silent = False
+            ends_at = SYSTEM.monotonic() + patience_s
             for each in list(self._kept):
                 each.let_go(self.identity, waits=SYSTEM.monotonic() < ends_at)
                 del self._kept[each]

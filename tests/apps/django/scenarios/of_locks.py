@@ -7,11 +7,13 @@ from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from unittest.mock import Mock, patch
 
+import anyio
 from django.db import DatabaseError, connection, connections, transaction
 from rig import add, held, raises, sql, together, total, until
 
 from trimaran import recipes
 from trimaran_client.blocking import kept
+from trimaran_client.blocking.blocks import EnteredBlock
 from trimaran_client.process import django_transactions
 from trimaran_client.process.log_relay import LOG
 from trimaran_django import store
@@ -283,6 +285,22 @@ def check_release_in_the_background_is_no_loss():
                 add()
             until(lambda: not held())
     warning.assert_not_called()
+
+
+def check_commit_does_not_wait_again_for_a_silent_store():
+    async def hang(_claim, patience_s):
+        await anyio.sleep(patience_s)
+
+    with patch.object(EnteredBlock, "leave", autospec=True, side_effect=EnteredBlock.leave) as waiting_release:
+        with patch.object(kept, "_confirm", hang), transaction.atomic(), store.lock("locks/a"):
+            add()
+        waiting_release.assert_not_called()
+        until(lambda: not held())
+        django_transactions._CONFIRMING_S = math.inf
+        with transaction.atomic(), store.lock("locks/a"):
+            add()
+        waiting_release.assert_called_once()
+    assert (total(), held()) == (2, 0)
 
 
 def check_interrupted_release_is_completed():
