@@ -35,6 +35,8 @@ class Machine:
         self._workload = workload
         self._random = Random(f"machine {world.plan.seed} {wanted.number}")
         self.route = Route(world, f"client{wanted.number}", self._random)
+        if wanted.role == "operator":  # otherwise a snapshot can occupy its connection for the rest of the run
+            self.route.widen()
         self.settings = self._draw_settings()
         self.wall_offset_s = 0
         self.silenced_us: int | None = None

@@ -129,7 +129,12 @@ class Route(trio.abc.HostnameResolver):
 
     def set_distance(self, distance_us: int) -> None:
         """The socket buffer is emptied once per round trip, so the smallest would be a permanent overload."""
-        self.distance_us, self.buffer_bytes = distance_us, max(self.buffer_bytes, _SMALL_BYTES[-1])
+        self.distance_us = distance_us
+        self.widen()
+
+    def widen(self) -> None:
+        """Rule out the smallest socket buffer."""
+        self.buffer_bytes = max(self.buffer_bytes, _SMALL_BYTES[-1])
 
     def first_called(self, since_us: int) -> str | None:
         """The first member to which the program has sent data since that time."""
