@@ -230,6 +230,6 @@ def only_catalog(destination: Destination, clock: Clock | None = None) -> Catalo
         )
         raise ArchiveError(
             f"{destination} has several folders, from different clusters or from before and after a restore. "
-            f"Pass one of them:{listed}"
+            f"Pass one of them (`trimaran backup status URL` describes each):{listed}"
         )
     return found[0]
