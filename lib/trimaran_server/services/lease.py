@@ -73,7 +73,11 @@ class LeaseService:
         call.propose(Kind.LEASE_REVOKE, request.SerializeToString(), 0, None, keys)
 
     def time_to_live(self, call: ServedCall, request: LeaseTimeToLiveRequest) -> None:
-        run_for(call, self._time_to_live(call, request))
+        handle = partial(run_for, call, self._time_to_live(call, request))
+        if request.keys:  # the leader's keys must not be checked against outdated permissions
+            when_current(call, handle)
+        else:
+            handle()
 
     def _time_to_live(self, call: ServedCall, request: LeaseTimeToLiveRequest) -> Steps:
         member = self._member

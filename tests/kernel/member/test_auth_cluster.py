@@ -16,6 +16,9 @@ from trimaran.api import errors
 from trimaran.api import messages as pb
 from trimaran.member.base.config import MemberConfig
 from trimaran.member.parts.peer_rpc_codec import PeerMethod, PeerRpc
+from trimaran.state.entry import Kind
+
+TIME_TO_LIVE = "/etcdserverpb.Lease/LeaseTimeToLive"
 
 
 def cut_off(cluster: PlainCluster, peer: PlainPeer) -> None:
@@ -59,6 +62,28 @@ def test_write_forwarded_by_a_lagging_member_is_authorized_at_apply() -> None:
     cluster.finish([call])
     assert call.status == status(errors.AuthOldRevision)
     assert cluster.leader.member.store.get(b"k1") is None
+
+
+def test_lagging_member_does_not_reveal_a_leases_keys_after_a_revocation() -> None:
+    guarded = GuardedCluster()
+    cluster = guarded.cluster
+    behind = cluster.followers[0]
+    for kind, request in [
+        (Kind.LEASE_GRANT, pb.LeaseGrantRequest(ID=7, TTL=100)),
+        (Kind.PUT, pb.PutRequest(key=b"k1", lease=7)),
+    ]:
+        cluster.leader.member.propose(kind, request.SerializeToString(), lambda _: None)
+    cluster.run(1.0)
+    ask = partial(guarded.start, behind, TIME_TO_LIVE, pb.LeaseTimeToLiveRequest(ID=7, keys=True), "u")
+    cluster.finish([allowed := ask()])
+    assert list(allowed.answer.keys) == [b"k1"]
+    cluster.lost = lambda _sender, to, message: to == behind.id and not isinstance(message, PeerRpc)
+    guarded.ask("RoleRevokePermission", guarded.revoke)
+    call = ask()
+    cluster.settle()
+    cluster.lost = lambda *_: False
+    cluster.finish([call])
+    assert call.status == status(errors.PermissionDenied)
 
 
 def test_password_change_invalidates_tokens_at_every_member() -> None:
