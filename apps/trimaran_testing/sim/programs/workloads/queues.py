@@ -189,6 +189,7 @@ async def use_work_queue(program: Program) -> None:
                 await program.attempt("requeue", partial(queue.requeue, letter.id))
         else:
             await _add_job(program, queue, jobs, value, delay_s=2 if drawn > 0.9 else 0)
+    program.cancelled_share = 0  # a few cancelled acknowledgements of the last job would look like a stuck queue
     fewest = 0
     while count := await program.repeat("count", queue.count):  # it never ends if a job is hidden
         if count < fewest:
