@@ -25,7 +25,7 @@ from trimaran.member.base.steps import Steps, Wait
 from trimaran.member.base.timers import Timer
 from trimaran.member.member import Member
 from trimaran.member.parts.peer_rpc_codec import PeerMethod
-from trimaran.member.waits import ask_any_leader, later, serve_peers
+from trimaran.member.waits import ask_any_leader, current, later, serve_peers
 from trimaran.mvcc.pace import KEYS_PER_DELETION
 from trimaran.state.cost import LEASE_OVERHEAD
 from trimaran.state.entry import Kind
@@ -73,22 +73,17 @@ class LeaseService:
         call.propose(Kind.LEASE_REVOKE, request.SerializeToString(), 0, None, keys)
 
     def time_to_live(self, call: ServedCall, request: LeaseTimeToLiveRequest) -> None:
-        handle = partial(run_for, call, self._time_to_live(call, request))
-        if request.keys:  # the leader's keys must not be checked against outdated permissions
-            when_current(call, handle)
-        else:
-            handle()
+        run_for(call, self._time_to_live(call, request))
 
     def _time_to_live(self, call: ServedCall, request: LeaseTimeToLiveRequest) -> Steps:
         member = self._member
         if member.overdue_leases.includes(request.ID):
             yield from _without_overdue(member)
         body = yield from ask_any_leader(member, PeerMethod.LEASE_TIME_TO_LIVE, request.SerializeToString())
-        if request.keys and call.is_identified:
-            # The keys as the leader knows them; this member may lag behind.
-            keys = list(LeaseTimeToLiveResponse.FromString(body).keys)
-            yield from call.require_readable(partial(iter, [keys]))
-        call.reply(member.header(member.store.revision) + body)
+        header = member.header(member.store.revision)  # at a later revision, the lease may be gone
+        if request.keys:
+            yield from _require_readable_keys(call, body)
+        call.reply(header + body)
 
     def leases(self, call: ServedCall, _request: LeaseLeasesRequest) -> None:
         when_current(call, partial(run_for, call, self._leases(call)))
@@ -100,6 +95,17 @@ class LeaseService:
         if call.is_identified:
             yield from call.require_readable(member.machine.lessor.leased_keys)
         call.reply(member.header(member.store.revision) + member.lease_timers.leases_body())
+
+
+def _require_readable_keys(call: ServedCall, body: bytes) -> Steps:
+    """Check the keys in the leader's response, against permissions that are at least as new. Raises ApiError."""
+    error: ApiError | None = yield current(call.member)
+    if error is not None:
+        raise error
+    call.confirm()
+    if call.is_identified:
+        keys = list(LeaseTimeToLiveResponse.FromString(body).keys)
+        yield from call.require_readable(partial(iter, [keys]))
 
 
 def _without_overdue(member: Member) -> Steps:

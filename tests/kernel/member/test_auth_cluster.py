@@ -77,13 +77,16 @@ def test_lagging_member_does_not_reveal_a_leases_keys_after_a_revocation() -> No
     ask = partial(guarded.start, behind, TIME_TO_LIVE, pb.LeaseTimeToLiveRequest(ID=7, keys=True), "u")
     cluster.finish([allowed := ask()])
     assert list(allowed.answer.keys) == [b"k1"]
+    cluster.lost = lambda sender, _to, message: sender == behind.id and isinstance(message, PeerRpc)
+    in_flight = ask()  # the leader responds only to its repetition, after the revocation
+    cluster.settle()
     cluster.lost = lambda _sender, to, message: to == behind.id and not isinstance(message, PeerRpc)
     guarded.ask("RoleRevokePermission", guarded.revoke)
-    call = ask()
-    cluster.settle()
+    later = ask()
+    cluster.run(0.7)
     cluster.lost = lambda *_: False
-    cluster.finish([call])
-    assert call.status == status(errors.PermissionDenied)
+    cluster.finish([in_flight, later])
+    assert in_flight.status == later.status == status(errors.PermissionDenied)
 
 
 def test_password_change_invalidates_tokens_at_every_member() -> None:
