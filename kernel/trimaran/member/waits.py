@@ -88,3 +88,10 @@ def serve_peers(member: Member, method: PeerMethod, steps: Callable[[bytes], Gen
 def current(member: Member) -> Wait:
     """Wait until reads are linearizable; the value is None or the ApiError."""
     return lambda resume: member.read(resume)
+
+
+def become_current(member: Member) -> Generator[Wait, Any, None]:
+    """Wait until reads are linearizable. Raises ApiError."""
+    error: ApiError | None = yield current(member)
+    if error is not None:
+        raise error

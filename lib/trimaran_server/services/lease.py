@@ -25,7 +25,7 @@ from trimaran.member.base.steps import Steps, Wait
 from trimaran.member.base.timers import Timer
 from trimaran.member.member import Member
 from trimaran.member.parts.peer_rpc_codec import PeerMethod
-from trimaran.member.waits import ask_any_leader, current, later, serve_peers
+from trimaran.member.waits import ask_any_leader, become_current, later, serve_peers
 from trimaran.mvcc.pace import KEYS_PER_DELETION
 from trimaran.state.cost import LEASE_OVERHEAD
 from trimaran.state.entry import Kind
@@ -99,9 +99,7 @@ class LeaseService:
 
 def _require_readable_keys(call: ServedCall, body: bytes) -> Steps:
     """Check the keys in the leader's response, against permissions that are at least as new. Raises ApiError."""
-    error: ApiError | None = yield current(call.member)
-    if error is not None:
-        raise error
+    yield from become_current(call.member)
     call.confirm()
     if call.is_identified:
         keys = list(LeaseTimeToLiveResponse.FromString(body).keys)

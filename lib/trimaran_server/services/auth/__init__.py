@@ -38,7 +38,7 @@ from trimaran.api.messages import (
 )
 from trimaran.member.access.auth_port import NotChecked
 from trimaran.member.base.steps import Resume, Steps, Wait
-from trimaran.member.waits import current, later
+from trimaran.member.waits import become_current, later
 from trimaran.state.auth import HASH_BYTES_MAX, NAME_BYTES_MAX, AuthState
 from trimaran.state.entry import Kind
 from trimaran_server.pipeline.call import ServedCall
@@ -181,9 +181,7 @@ class AuthService:
         member = self._member
         self._signing_in += 1
         try:
-            error: ApiError | None = yield current(member)
-            if error is not None:
-                raise error
+            yield from become_current(member)
             if member.machine.auth.user(name) is not None:  # an unknown name may be a password
                 call.note("name", name)
             if not call.is_identified:

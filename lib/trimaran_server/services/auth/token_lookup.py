@@ -20,7 +20,7 @@ from trimaran.api.errors import ApiError, LeaderChanged, RequestTooManyRequests,
 from trimaran.member.access.authorization import AccessControl
 from trimaran.member.base.steps import Resume, Steps, Wait, start
 from trimaran.member.parts.peer_rpc_codec import PeerMethod
-from trimaran.member.waits import current, serve_peers
+from trimaran.member.waits import become_current, serve_peers
 from trimaran_server.broadcast import ask_each, linked_peers
 from trimaran_server.services.auth.token_sharing import WAIT_S
 
@@ -117,9 +117,7 @@ class TokenLookup:
         known = [token for token in body.decode(errors="replace").split("\n") if resolve(token) is not None]
         if not known:
             return b""
-        failure: ApiError | None = yield current(self._member)
-        if failure is not None:
-            raise failure
+        yield from become_current(self._member)
         return b"".join(_encode(token, *bearer) for token in known if (bearer := resolve(token)) is not None)
 
 

@@ -15,7 +15,6 @@ from google.protobuf.message import DecodeError
 from google.protobuf.wrappers_pb2 import BoolValue, BytesValue
 
 from trimaran.api.call import Access
-from trimaran.api.errors import ApiError
 from trimaran.api.needs import Needs
 from trimaran.api.policy import Action, Verb
 from trimaran.api.rpc_spec import RpcSpec
@@ -23,7 +22,7 @@ from trimaran.api.wire import varint
 from trimaran.hooks.storage import StateSnapshot, StorageError
 from trimaran.member.base.steps import Steps
 from trimaran.member.member import Member
-from trimaran.member.waits import current, later
+from trimaran.member.waits import become_current, later
 from trimaran.order import Entry, EntryKind
 from trimaran.runtime.storage.spool import write_dump
 from trimaran.state import meta
@@ -141,9 +140,8 @@ class Journal:
         """Returns a Report of the member's point, once it has everything that was acknowledged before now."""
         member, after = self._member, query.after
         second = member.host.unix_time_s()
-        error: ApiError | None = None if query.is_local else (yield current(member))
-        if error is not None:
-            raise error
+        if not query.is_local:
+            yield from become_current(member)
         call.confirm()
         if self._machine is not member.machine:
             self._start_over(member.machine.applied_index)
