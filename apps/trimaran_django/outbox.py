@@ -4,7 +4,7 @@ Only a row can commit together with the application's rows, so the job is first 
 
 1. adds the job together with a *mark*, unless that mark exists,
 2. deletes the row,
-3. and only then lets the mark expire.
+3. and only then lets the mark expire. If it cannot attach a lease, it deletes the mark later.
 
 So the mark outlasts the row, and any number of senders can repeat these steps, as long as each has seen the row recently. The
 first sender is a hook after the commit. In each started process, a thread for each database, the *sweeper*,
@@ -14,6 +14,7 @@ sends the rows that are left behind.
 from __future__ import annotations
 
 import threading
+from collections import deque
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
@@ -31,7 +32,7 @@ from trimaran_client.blocking.adapters import inner_of, portal_of
 from trimaran_client.blocking.client import BlockingClient
 from trimaran_client.blocking.queues import complete_enqueuing
 from trimaran_client.calls.outage import is_closed, is_outage
-from trimaran_client.data.requests import Key, Put, creation
+from trimaran_client.data.requests import Delete, Key, Put, creation
 from trimaran_client.process.forking import Process
 from trimaran_client.process.log_relay import LOG
 from trimaran_client.process.system import SYSTEM
@@ -162,6 +163,8 @@ class Outbox:
         self._migrated: set[str] = set()
         #: For each database, the queues that had no space. Their new rows wait behind the old ones.
         self._full: dict[str, set[bytes]] = {}
+        #: For each database, the pages of marks that got no lease, and when to delete each. Only its sweeper removes them.
+        self._unleased: dict[str, deque[tuple[float, list[bytes]]]] = {}
 
     def add(self, alias: str, row: Row) -> None:
         """Call this inside the transaction."""
@@ -211,7 +214,7 @@ class Outbox:
             row = find(alias, job_id)
             if row is not None and self._add_job(self._hurried, row, seen_at):
                 self._delete(alias, [row])
-                self._expire_marks(self._hurried, [row])
+                self._expire_marks(alias, self._hurried, [row])
         except Exception as error:
             if self._is_strict:
                 raise
@@ -235,16 +238,32 @@ class Outbox:
             places = ", ".join(["%s"] * len(sent))
             cursor.execute(f"DELETE FROM {_TABLE} WHERE id IN ({places})", [row.id for row in sent])  # noqa: S608
 
-    def _expire_marks(self, store: BlockingClient, sent: Sequence[Row]) -> None:
+    def _expire_marks(self, alias: str, store: BlockingClient, sent: Sequence[Row]) -> None:
         def write(lease_id: int) -> None:
             store.txn(success=[Put(row.mark, row.id.encode(), lease_id) for row in sent])
 
         try:
             write_expiring(store, _MARK_S, write, len(sent))
-        except NoSpace as error:  # such as a limit of leases. The jobs have been added, so their queues are not full
-            if self._is_strict:
+        except ApiError as error:
+            due_at = SYSTEM.boot_time() + _MARK_S
+            self._unleased.setdefault(alias, deque()).append((due_at, [row.mark for row in sent]))
+            self.start_sweeper(alias)
+            # NoSpace may be a limit of leases. The jobs have been added, so their queues must not count as full.
+            if self._is_strict or not isinstance(error, NoSpace):
                 raise
-            LOG.warning("the keys under .once/ of %d sent jobs will not expire: %s", len(sent), error)
+
+    def _delete_unleased_marks(self, alias: str, problems: set[str]) -> None:
+        store = self._store.using(timeout_s=_SWEEPER_S)
+        pages = self._unleased.get(alias)
+        while pages:
+            due_at, marks = pages[0]
+            if SYSTEM.boot_time() < due_at:
+                problems.add(
+                    "keys under .once/ got no lease, and will stay if this process ends before it deletes them"
+                )
+                return
+            store.txn(success=[Delete(mark) for mark in marks])
+            pages.popleft()
 
     # -- the sweepers
 
@@ -282,6 +301,7 @@ class Outbox:
             try:
                 if self._has_table(alias):
                     self._send_all(alias, problems)
+                    self._delete_unleased_marks(alias, problems)
             finally:
                 connections[alias].close()
         except Exception as error:
@@ -319,7 +339,7 @@ class Outbox:
             if sent:
                 with _briefly_connected(alias):
                     self._delete(alias, sent)
-                self._expire_marks(store, sent)
+                self._expire_marks(alias, store, sent)
 
 
 def _next_page(alias: str, after: str, skipped_queues: set[bytes]) -> tuple[str, list[Row]]:

@@ -5,8 +5,9 @@ import socket
 import subprocess
 import threading
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
-from unittest.mock import patch
+from unittest.mock import Mock, patch
 
 from django.db import DatabaseError, connections, transaction
 from django.db.models.signals import post_delete, post_save
@@ -194,13 +195,37 @@ def check_full_queue_holds_up_no_other():
     assert orders.count() == 1
 
 
-def check_refused_lease_holds_up_no_job():
+def sweep_after(delay_s):
+    now = outbox.SYSTEM.boot_time
+    with patch.object(outbox, "SYSTEM", replace(outbox.SYSTEM, boot_time=lambda: now() + delay_s)):
+        return sweep()
+
+
+def marks():
+    return len(store.get_prefix("shop/orders/.once/"))
+
+
+@patch.object(outbox.Outbox, "start_sweeper", Mock())
+def check_refused_lease_holds_up_no_job_and_leaves_no_key():
     ids = left_behind(40)
     with patch.object(outbox, "write_expiring", side_effect=errors.NoSpace):
-        assert sweep() == set()
+        sweep()
         with transaction.atomic():
             ids += [orders.enqueue_on_commit(b"") for _ in range(2)]
-    assert (finish_all(), rows()) == (ids, 0)
+        assert (finish_all(), rows()) == (ids, 0)
+        [problem] = sweep_after(300)
+        assert ("no lease" in problem, marks()) == (True, 42)
+        assert (sweep_after(600), marks()) == (set(), 0)
+
+
+@patch.object(outbox.Outbox, "start_sweeper", Mock())
+def check_outage_after_a_rows_deletion_leaves_no_key():
+    with patch.object(outbox, "write_expiring", side_effect=errors.Timeout), transaction.atomic():
+        job_id = orders.enqueue_on_commit(b"")
+    assert (finish_all(), rows(), marks()) == ([job_id], 0, 1)
+    with patch.object(outbox.BlockingClient, "txn", side_effect=errors.Timeout):
+        assert (len(sweep_after(600)), marks()) == (1, 1)
+    assert (sweep_after(600), marks()) == (set(), 0)
 
 
 def check_forked_child_inherits_no_open_sqlite_file_from_a_sweeper():
