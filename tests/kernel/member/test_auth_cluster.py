@@ -8,12 +8,15 @@ from typing import Any
 
 import pytest
 
-from tests.kernel.member.auth_fakes import AUTH
+from tests.kernel.member.auth_fakes import AUTH, FakePort
 from tests.kernel.member.guarded_cluster import LOCAL_REQUESTS, PUT, GuardedCluster, local_tokens
-from tests.kernel.member.plain import PlainCall
+from tests.kernel.member.plain import PlainCall, serve
 from tests.kernel.member.plain_cluster import PlainCluster, PlainPeer
+from tests.lib.server.pipeline.gated import install
 from trimaran.api import errors
 from trimaran.api import messages as pb
+from trimaran.api.learner_policy import LearnerMode, LearnerPolicy
+from trimaran.api.policy import Outcome, Verb, allow
 from trimaran.member.base.config import MemberConfig
 from trimaran.member.parts.peer_rpc_codec import PeerMethod, PeerRpc
 from trimaran.state.entry import Kind
@@ -64,16 +67,36 @@ def test_write_forwarded_by_a_lagging_member_is_authorized_at_apply() -> None:
     assert cluster.leader.member.store.get(b"k1") is None
 
 
-def test_lagging_member_does_not_reveal_a_leases_keys_after_a_revocation() -> None:
+def with_leased_key() -> GuardedCluster:
     guarded = GuardedCluster()
-    cluster = guarded.cluster
-    behind = cluster.followers[0]
     for kind, request in [
         (Kind.LEASE_GRANT, pb.LeaseGrantRequest(ID=7, TTL=100)),
         (Kind.PUT, pb.PutRequest(key=b"k1", lease=7)),
     ]:
-        cluster.leader.member.propose(kind, request.SerializeToString(), lambda _: None)
-    cluster.run(1.0)
+        guarded.cluster.leader.member.propose(kind, request.SerializeToString(), lambda _: None)
+    guarded.cluster.run(1.0)
+    return guarded
+
+
+def read_only_learner(guarded: GuardedCluster) -> PlainPeer:
+    cluster = guarded.cluster
+    cluster.run(6.0)  # until then, the links are too new for a change of the membership
+    request = pb.MemberAddRequest(peerURLs=["http://learner:2380"], isLearner=True)
+    cluster.finish([added := guarded.start(cluster.leader, "/etcdserverpb.Cluster/MemberAdd", request, "root")])
+    learner = cluster.join("learner", added.answer.member.ID, LearnerPolicy(LearnerMode.READ_ONLY))
+    serve(learner, auth=FakePort(given={"u": ("u", 1)}))
+    assert learner.member.is_learner
+    return learner
+
+
+@pytest.mark.parametrize("has_policy", [False, True])
+@pytest.mark.parametrize("role", ["follower", "learner"])
+def test_lagging_member_does_not_reveal_a_leases_keys_after_a_revocation(role: str, has_policy: bool) -> None:
+    guarded = with_leased_key()
+    cluster = guarded.cluster
+    behind = read_only_learner(guarded) if role == "learner" else cluster.followers[0]
+    if has_policy:  # it allows the call itself, and leaves the keys to the stored roles
+        install(behind, lambda _principal, action: allow("any call") if action.verb is Verb.CALL else None, "rbac")
     ask = partial(guarded.start, behind, TIME_TO_LIVE, pb.LeaseTimeToLiveRequest(ID=7, keys=True), "u")
     cluster.finish([allowed := ask()])
     assert list(allowed.answer.keys) == [b"k1"]
@@ -87,6 +110,25 @@ def test_lagging_member_does_not_reveal_a_leases_keys_after_a_revocation() -> No
     cluster.lost = lambda *_: False
     cluster.finish([in_flight, later])
     assert in_flight.status == later.status == status(errors.PermissionDenied)
+
+
+def test_request_for_a_leases_keys_can_be_cancelled_while_the_member_catches_up() -> None:
+    guarded = with_leased_key()
+    cluster = guarded.cluster
+    behind = cluster.followers[0]
+    observed = install(behind, "rbac").events
+    cluster.lost = lambda _sender, to, message: to == behind.id and not isinstance(message, PeerRpc)
+    request = pb.LeaseTimeToLiveRequest(ID=7, keys=True)
+    cancelled, kept = (guarded.start(behind, TIME_TO_LIVE, request, "u") for _ in range(2))
+    cluster.settle()
+    assert behind.member.reads.waiting == 2
+    cancelled.cancel()
+    cluster.lost = lambda *_: False
+    cluster.finish([kept])
+    assert (cancelled.sent, list(kept.answer.keys)) == ([], [b"k1"])
+    assert [event.outcome for event in observed] == [Outcome.CANCELLED, Outcome.OK]
+    cluster.stop(behind)  # this would fail a call that is still registered
+    assert cancelled.status is None
 
 
 def test_password_change_invalidates_tokens_at_every_member() -> None:
