@@ -18,6 +18,7 @@ from collections import deque
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
+from itertools import takewhile
 from math import inf
 from typing import Any, Final, NamedTuple
 
@@ -163,8 +164,8 @@ class Outbox:
         self._migrated: set[str] = set()
         #: For each database, the queues that had no space. Their new rows wait behind the old ones.
         self._full: dict[str, set[bytes]] = {}
-        #: For each database, the pages of marks that got no lease, and when to delete each. Only its sweeper removes them.
-        self._unleased: dict[str, deque[tuple[float, list[bytes]]]] = {}
+        #: For each database and queue, the marks that got no lease, and when to delete each. Only the sweeper removes any.
+        self._unleased: dict[tuple[str, bytes], deque[tuple[float, bytes]]] = {}
 
     def add(self, alias: str, row: Row) -> None:
         """Call this inside the transaction."""
@@ -245,25 +246,21 @@ class Outbox:
         try:
             write_expiring(store, _MARK_S, write, len(sent))
         except ApiError as error:
-            due_at = SYSTEM.boot_time() + _MARK_S
-            self._unleased.setdefault(alias, deque()).append((due_at, [row.mark for row in sent]))
-            self.start_sweeper(alias)
+            self._delete_marks_later(alias, sent, error)
             # NoSpace may be a limit of leases. The jobs have been added, so their queues must not count as full.
             if self._is_strict or not isinstance(error, NoSpace):
                 raise
 
-    def _delete_unleased_marks(self, alias: str, problems: set[str]) -> None:
-        store = self._store.using(timeout_s=_SWEEPER_S)
-        pages = self._unleased.get(alias)
-        while pages:
-            due_at, marks = pages[0]
-            if SYSTEM.boot_time() < due_at:
-                problems.add(
-                    "keys under .once/ got no lease, and will stay if this process ends before it deletes them"
+    def _delete_marks_later(self, alias: str, sent: Sequence[Row], cause: ApiError) -> None:
+        due_at = SYSTEM.boot_time() + _MARK_S
+        for row in sent:
+            pending = self._unleased.setdefault((alias, row.queue), deque())
+            if not pending:
+                LOG.warning(
+                    "keys under .once/ of %r got no lease, and stay if this client closes soon: %s", row.queue, cause
                 )
-                return
-            store.txn(success=[Delete(mark) for mark in marks])
-            pages.popleft()
+            pending.append((due_at, row.mark))
+        self.start_sweeper(alias)
 
     # -- the sweepers
 
@@ -301,12 +298,28 @@ class Outbox:
             try:
                 if self._has_table(alias):
                     self._send_all(alias, problems)
-                    self._delete_unleased_marks(alias, problems)
             finally:
                 connections[alias].close()
         except Exception as error:
             problems.add(f"the outbox of the database {alias!r} is not being sent: {error!r}")
+        for (database, queue), pending in self._unleased.copy().items():
+            try:
+                if database == alias:
+                    self._delete_due_marks(pending)
+            except Exception as error:
+                problems.add(f"old keys under .once/ of {queue!r} are not being deleted: {error!r}")
         return problems
+
+    def _delete_due_marks(self, pending: deque[tuple[float, bytes]]) -> None:
+        store = self._store.using(timeout_s=_SWEEPER_S)
+        now = SYSTEM.boot_time()
+        while pending and pending[0][0] <= now:
+            # By index, because another thread's append would break an iterator.
+            first = [pending[place] for place in range(min(len(pending), _PAGE_ROWS))]
+            page = [mark for _, mark in takewhile(lambda each: each[0] <= now, first)]
+            store.txn(success=[Delete(mark) for mark in page])
+            for _ in page:
+                pending.popleft()
 
     def _has_table(self, alias: str) -> bool:
         with _briefly_connected(alias):

@@ -208,13 +208,12 @@ def marks():
 @patch.object(outbox.Outbox, "start_sweeper", Mock())
 def check_refused_lease_holds_up_no_job_and_leaves_no_key():
     ids = left_behind(40)
-    with patch.object(outbox, "write_expiring", side_effect=errors.NoSpace):
-        sweep()
+    with patch.object(outbox, "write_expiring", side_effect=errors.NoSpace), patch.object(outbox, "LOG") as log:
+        assert sweep() == set()
         with transaction.atomic():
             ids += [orders.enqueue_on_commit(b"") for _ in range(2)]
-        assert (finish_all(), rows()) == (ids, 0)
-        [problem] = sweep_after(300)
-        assert ("no lease" in problem, marks()) == (True, 42)
+        assert (finish_all(), rows(), log.warning.call_count) == (ids, 0, 1)
+        assert (sweep_after(300), marks()) == (set(), 42)
         assert (sweep_after(600), marks()) == (set(), 0)
 
 
@@ -225,7 +224,25 @@ def check_outage_after_a_rows_deletion_leaves_no_key():
     assert (finish_all(), rows(), marks()) == ([job_id], 0, 1)
     with patch.object(outbox.BlockingClient, "txn", side_effect=errors.Timeout):
         assert (len(sweep_after(600)), marks()) == (1, 1)
-    assert (sweep_after(600), marks()) == (set(), 0)
+    with patch.object(outbox, "_next_page", side_effect=DatabaseError):
+        assert (len(sweep_after(600)), marks()) == (1, 0)
+
+
+@patch.object(outbox.Outbox, "start_sweeper", Mock())
+def check_refused_deletion_of_keys_holds_up_no_other_queue():
+    def txn(client, *, success):
+        if success[0].key.startswith(b"mail/"):
+            raise errors.PermissionDenied
+        return real_txn(client, success=success)
+
+    real_txn = outbox.BlockingClient.txn
+    with patch.object(outbox, "write_expiring", side_effect=errors.NoSpace), transaction.atomic():
+        store.work_queue("mail").enqueue_on_commit(b"")
+        orders.enqueue_on_commit(b"")
+    assert marks() == 1
+    with patch.object(outbox.BlockingClient, "txn", txn):
+        [problem] = sweep_after(600)
+    assert ("mail" in problem, marks()) == (True, 0)
 
 
 def check_forked_child_inherits_no_open_sqlite_file_from_a_sweeper():
