@@ -64,6 +64,8 @@ class Runner(Generic[C]):
         self._open = opening
         self._thread = threading.Thread(target=self._run, name=f"trimaran-{name}", daemon=True)
         self._process_id = os.getpid()
+        #: Set by the thread itself. Every call reads it, and `Thread.ident` would cost another function call.
+        self._own_id: int | None = None
         self.opened: Outcome[C] = Outcome()
         self.closed: Outcome[None] = Outcome()
         self._ready, self.ended = _running_future(self.opened), _running_future(self.closed)
@@ -166,7 +168,7 @@ class Runner(Generic[C]):
     def is_own_thread(self) -> bool:
         """Whether the caller is the client's thread, or a storage thread of its node."""
         thread = CURRENT_THREAD.needed_by or threading.get_ident()
-        return thread == self._thread.ident and not self.is_forked and not self.closed.is_done
+        return thread == self._own_id and not self.is_forked and not self.closed.is_done
 
     def check_may_wait(self) -> None:
         """Raises RuntimeError in the client's own thread, which would wait for itself forever."""
@@ -179,6 +181,7 @@ class Runner(Generic[C]):
     # -- in the client's thread
 
     def _run(self) -> None:
+        self._own_id = threading.get_ident()
         RUNNING.add(self)
         try:
             with LogRelay(f"{self._thread.name}-logging"):
