@@ -12,6 +12,7 @@ from trimaran_client.blocking.adapters import (
     IteratorAdapter,
     adapted,
     binding_of,
+    call_through,
     same_as,
 )
 from trimaran_client.blocking.binding import Binding
@@ -85,7 +86,7 @@ class BlockingCodecView(Adapter[CodecView[V]]):
     def get(self, key: KeyLike) -> V | None:
         if not self._is_thread_safe:
             return call_in(self._portal, self._inner.get, key)
-        kv = self._client._run(Client.get, key)
+        kv = call_through(self._client, Client.get, key)
         if kv is None:
             return None
         return decoded(self._codec, kv)
