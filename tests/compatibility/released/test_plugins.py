@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 from contextlib import suppress
 from pathlib import Path
 from unittest import SkipTest
@@ -22,6 +23,7 @@ def templates(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @pytest.mark.long
+@pytest.mark.filterwarnings("ignore:unclosed database:ResourceWarning")  # the templates of 0.9, since Python 3.13
 @pytest.mark.parametrize("kind", ["auth", "frontend", "order", "storage", "transport", "wrapper"])
 def test_plugin_of_the_previous_release_passes(
     kind: str, templates: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -35,3 +37,4 @@ def test_plugin_of_the_previous_release_passes(
         folder.mkdir()
         with suppress(SkipTest):
             run(suite, test, folder)
+    gc.collect()
