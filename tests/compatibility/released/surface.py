@@ -99,8 +99,8 @@ def _value(path: str, value: Any) -> Iterator[Entry]:
 
 def _members(value: type) -> set[str]:
     """The keys of a TypedDict and the attributes of a Protocol exist only as annotations."""
-    ours = [vars(base) for base in value.__mro__ if str(base.__module__).startswith("trimaran")]
-    return {name for members in ours for name in [*members, *members.get("__annotations__", ())]}
+    ours = [base for base in value.__mro__ if str(base.__module__).startswith("trimaran")]
+    return {name for base in ours for name in [*vars(base), *inspect.get_annotations(base)]}
 
 
 def _arguments(function: Any) -> list[str]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import inspect
 import re
 from collections.abc import Iterable
+from enum import EnumType
 from pathlib import Path
 
 import pytest
@@ -23,12 +24,19 @@ def is_below(path: str, parents: Iterable[str]) -> bool:
     return f"{path}.".startswith(tuple(f"{parent}." for parent in parents))
 
 
+def is_enum(path: str) -> bool:
+    return path in PYTHON_PATHS and isinstance(resolve(path), EnumType)
+
+
 @pytest.mark.source  # compiled methods have other signatures
 def test_surface_of_the_release_is_kept() -> None:
     """It lacks exactly the removed names. Unlisted ones still import, with the same arguments."""
     today = parsed(as_text(surface(REPOSITORY, PYTHON_PATHS)))
     assert set(REMOVED) <= RELEASED.keys()
     found = {each for each in breaks(RELEASED, today) if each.partition(": ")[0] not in REMADE}
+    found -= {
+        each for each in found if ": " in each and is_enum(each.partition(": ")[0])
+    }  # their arguments are Python's
     assert found == {f"{path} is gone" for path in RELEASED if is_below(path, REMOVED)}
 
 

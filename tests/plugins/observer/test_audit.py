@@ -6,7 +6,6 @@ import json
 import os
 import subprocess
 from collections import Counter
-from contextlib import suppress
 from unittest.mock import Mock
 from urllib.error import HTTPError
 from urllib.request import urlopen
@@ -44,9 +43,12 @@ def records(path):
 
 
 def ready(node):
-    with suppress(HTTPError), urlopen(node.client_urls[0] + "/readyz", timeout=30):
-        return True
-    return False
+    try:
+        urlopen(node.client_urls[0] + "/readyz", timeout=30).close()
+    except HTTPError as error:
+        error.close()
+        return False
+    return True
 
 
 def revisions(path):

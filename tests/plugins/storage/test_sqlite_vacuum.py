@@ -45,8 +45,8 @@ def path(tmp_path):
         assert not path.with_name("state.db.vacuum").exists()
 
 
-def vacuum(path, suffix, fault):
-    strace = [require_tool("strace"), "-P", f"{path}{suffix}", "-e", f"inject={fault}"]
+def vacuum(path, suffix, *faults):
+    strace = [require_tool("strace"), "-P", f"{path}{suffix}", *(f"--inject={fault}" for fault in faults)]
     return subprocess.run([*strace, sys.executable, "-c", VACUUM, path], capture_output=True, text=True, check=False)
 
 
@@ -61,7 +61,9 @@ def test_kill_during_the_copy_or_its_checkpoint_keeps_the_content(path, suffix):
     [("-wal", 2, "defragmenting"), ("-wal", 3, "checkpointing"), ("", 1, "checkpointing")],
 )
 def test_failed_sync_is_final(path, suffix, number, doing):
-    done = vacuum(path, suffix, f"fdatasync:error=EIO:when={number}")
+    # Some builds of SQLite call fsync. strace counts that apart from the store's own first fdatasync of the WAL.
+    fsync_number = number - 1 if suffix else number
+    done = vacuum(path, suffix, f"fdatasync:error=EIO:when={number}", f"fsync:error=EIO:when={fsync_number}")
     assert doing in done.stdout, done.stderr
     assert "rejects further writes" in done.stdout
 

@@ -228,6 +228,7 @@ if __name__ == "__main__":
         with context.Pool(1) as pool:
             pool.apply(task)
     elif sys.argv[2] == "executor":
+        context.set_forkserver_preload([])  # or newer Pythons import the main module only in the fork server
         with ProcessPoolExecutor(1, context) as pool:
             pool.submit(task).result()
     else:

@@ -87,8 +87,9 @@ def test_the_root_redirects_browsers_but_not_programs(member: Server, open_page:
     page.go(f"{member.url}/")
     page.until_text("Leader is default")
     assert page.run("location.pathname") == "/console"
-    with pytest.raises(urllib.error.HTTPError, match="404"):
+    with pytest.raises(urllib.error.HTTPError, match="404") as raised:
         urllib.request.urlopen(f"{member.url}/")
+    raised.value.close()
 
 
 def test_charts_show_requests_from_before_the_page_opened(member: Server, gateway: Gateway, open_page: Opener) -> None:
