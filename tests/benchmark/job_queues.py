@@ -1,6 +1,6 @@
 """The queues of jobs.py. Each yields a function that adds a job, and one that runs jobs until its process is killed."""
 
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 
 PAYLOAD = "x" * 256
 
@@ -33,7 +33,8 @@ def huey_queue(path, run_job):
         lambda value: run_job(value)
     )  # its module is part of its name, and must not be __main__
     # By default, an idle consumer would poll only every 0.1 to 10 s.
-    yield lambda: task(PAYLOAD), lambda: huey.create_consumer(initial_delay=0.01, max_delay=0.01).run()
+    with closing(huey.storage):
+        yield lambda: task(PAYLOAD), lambda: huey.create_consumer(initial_delay=0.01, max_delay=0.01).run()
 
 
 QUEUES = {
