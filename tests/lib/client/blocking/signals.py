@@ -4,6 +4,8 @@ import dis
 import sys
 
 _RETURNS = {dis.opmap[name] for name in ("RETURN_VALUE", "RETURN_CONST") if name in dis.opmap}
+#: Python 3.14 runs no handler at this no-op, and may leave it outside its `try` block.
+_NOT_TAKEN = dis.opmap.get("NOT_TAKEN")
 
 
 class Signals:
@@ -19,12 +21,10 @@ class Signals:
         return self._step
 
     def _step(self, frame, event, _argument):
+        opcode = frame.f_code.co_code[frame.f_lasti]
         # Once a call returns to the program, an interruption is one of the program itself.
-        is_back = (
-            frame.f_back.f_code.co_filename in (__file__, self.program)
-            and frame.f_code.co_code[frame.f_lasti] in _RETURNS
-        )
-        if event == "opcode" and not is_back:
+        is_back = frame.f_back.f_code.co_filename in (__file__, self.program) and opcode in _RETURNS
+        if event == "opcode" and not is_back and opcode != _NOT_TAKEN:
             self.steps += 1
             if self.steps == self.at:
                 self.handler()
