@@ -55,6 +55,7 @@ def test_loaded_member_writes_only_to_its_own_directories(tmp_path, name):
     assert {path for path in written if not path.is_relative_to(own)} <= {Path(os.devnull)}
 
 
+@pytest.mark.skipif(not hasattr(os, "memfd_create"), reason="this Python must use the temporary directory")
 @pytest.mark.parametrize("fault", ["missing", "full"])
 def test_member_without_a_directory_keeps_snapshots_in_memory(tmp_path, monkeypatch, fault):
     if fault == "full":
