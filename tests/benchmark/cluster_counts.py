@@ -10,6 +10,7 @@ import sys
 from collections import Counter
 from functools import partial
 from pathlib import Path
+from unittest.mock import Mock, patch
 
 import hpack
 import structlog
@@ -190,4 +191,7 @@ async def _measure(folder, clock, scheme, path, request, times):
 
 def measure(name: str, folder: Path) -> dict[str, float]:
     clock = trio.testing.MockClock(autojump_threshold=0.002)
-    return trio.run(_measure, folder, clock, *WORKS[name], clock=clock)
+    # trio reverses half of its batches of tasks at random, which changes how many messages share a step.
+    # With Hypothesis loaded, it shuffles them instead.
+    with patch.multiple("trio._core._run", _r=Mock(random=lambda: 1.0), _ALLOW_DETERMINISTIC_SCHEDULING=False):
+        return trio.run(_measure, folder, clock, *WORKS[name], clock=clock)
