@@ -34,9 +34,8 @@ def test_surface_of_the_release_is_kept() -> None:
     today = parsed(as_text(surface(REPOSITORY, PYTHON_PATHS)))
     assert set(REMOVED) <= RELEASED.keys()
     found = {each for each in breaks(RELEASED, today) if each.partition(": ")[0] not in REMADE}
-    found -= {
-        each for each in found if ": " in each and is_enum(each.partition(": ")[0])
-    }  # their arguments are Python's
+    # An enum's arguments are Python's, and differ between its versions.
+    found -= {each for each in found if ": " in each and is_enum(each.partition(": ")[0])}
     assert found == {f"{path} is gone" for path in RELEASED if is_below(path, REMOVED)}
 
 
