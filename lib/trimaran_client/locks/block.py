@@ -95,7 +95,9 @@ class ClaimBlock(AbstractAsyncContextManager[T], Generic[T]):
 
     def cancel_watch(self) -> bool:
         """Undo `watch_later`. False if it is too late."""
-        if self.spare is None or self.session is None:
+        lease = self.spare
+        session = self.session
+        if lease is None or session is None:
             return False
-        due_at = self.spare.keeper.unwatched.pop(self.session.start_tasks, None)
+        due_at = lease.keeper.unwatched.pop(session.start_tasks, None)
         return due_at is not None

@@ -164,6 +164,8 @@ class Delivery(ClaimBlock[Job]):
         doer = cast(Doer, self._doer)
         life = self._life
         in_progress().work[job] = Work(what, doer, life, limit_s)
+        if job.session.lifetime.is_closed:  # a closing client has just given it back
+            in_progress().work.pop(job, None)
         job.is_stopping = partial(_is_stopping, doer, life, life.closes_begun)
         if self._source.time_limit_s is not None:
             job.session.start_soon(partial(job.limit_time, self._source.time_limit_s, SYSTEM.monotonic()))
@@ -370,7 +372,10 @@ class Delivery(ClaimBlock[Job]):
                 with anyio.move_on_after(patience_s):
                     await until_known(self.client.backend, job.uncount_attempt, lambda _: True)
         finally:
-            await self._close(session, None)
+            try:
+                await self._close(session, None)
+            finally:
+                in_progress().work.pop(job, None)  # a thread may have reached `_deliver` meanwhile
 
     # -- exiting
 

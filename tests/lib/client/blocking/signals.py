@@ -9,13 +9,15 @@ _NOT_TAKEN = dis.opmap.get("NOT_TAKEN")
 
 
 class Signals:
-    """Calls `handler` before the bytecode number `at` that the block runs outside the file `program`."""
+    """Calls `handler` before the bytecode number `at` that the block runs outside the file `program`, or in that function."""
 
-    def __init__(self, at, handler, program):
-        self.at, self.handler, self.program, self.steps = at, handler, program, 0
+    def __init__(self, at, handler, program, only_in=None):
+        self.at, self.handler, self.program, self.only_in, self.steps = at, handler, program, only_in, 0
 
     def _enter_frame(self, frame, _event, _argument):
         if frame.f_code.co_filename in (__file__, self.program) or frame.f_code.co_name == "__del__":
+            return None
+        if self.only_in and frame.f_code is not self.only_in.__code__:
             return None
         frame.f_trace_opcodes = True
         return self._step

@@ -12,7 +12,10 @@ from tests.lib.client.blocking.signals import Signals
 from tests.lib.client.ends import SOON_S
 from trimaran import errors, recipes
 from trimaran.client import ClientClosed
+from trimaran_client.life.in_progress import in_progress
 from trimaran_client.locks import block, spare_leases
+from trimaran_client.locks.lock import LockBlock
+from trimaran_client.queues.delivery import Delivery
 
 pytestmark = pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
 TTL_S = 600
@@ -143,14 +146,14 @@ def test_threads_never_share_a_lease_while_leases_retire(client, monkeypatch):
     until(lambda: client.leases() == leases and nothing_pending(client))
 
 
-def interrupted(manager, at, handler):
+def interrupted(manager, at, handler, only_in=None):
     """Run an empty block. Returns whether the handler was called, and whether the body has run."""
 
     def work():
         with manager:
             body.append(True)
 
-    body, signals = [], Signals(at, handler, __file__)
+    body, signals = [], Signals(at, handler, __file__, only_in)
     with suppress(KeyboardInterrupt, ClientClosed):
         signals.run(work)
     return signals.steps >= at, bool(body)
@@ -184,11 +187,29 @@ def test_interruption_at_any_bytecode_leaves_no_key_lease_or_attempt(client, use
 @both
 @pytest.mark.parametrize("step", [307, pytest.param(19, marks=pytest.mark.long)])
 def test_handler_that_closes_the_client_at_any_bytecode_leaves_no_key_or_attempt(server, use, step):
+    work = in_progress().all()
     for at in count(1, step):
         with trimaran.connect_blocking(server.client_urls) as client:
             spare_lease(client)
             was_called, has_run = interrupted(use(client), at, client.close)
         assert_nothing_is_left(server, has_run)
         assert not server.leases()
+        assert in_progress().all() == work
         if not was_called:
             break
+
+
+@pytest.mark.parametrize(
+    ("use", "function"), [(lock, LockBlock._new_request), (job, Delivery._deliver)], ids=["lock", "job"]
+)
+def test_close_while_the_thread_records_its_claim_leaves_nothing(server, use, function):
+    work = in_progress().all()
+    for at in count(1):
+        with trimaran.connect_blocking(server.client_urls) as client:
+            spare_lease(client)
+            was_called, has_run = interrupted(use(client), at, client.close, function)
+        assert_nothing_is_left(server, has_run)
+        assert in_progress().all() == work
+        if not was_called:
+            break
+    assert at > 1
