@@ -192,6 +192,6 @@ async def _measure(folder, clock, scheme, path, request, times):
 def measure(name: str, folder: Path) -> dict[str, float]:
     clock = trio.testing.MockClock(autojump_threshold=0.002)
     # trio reverses half of its batches of tasks at random, which changes how many messages share a step.
-    # With Hypothesis loaded, it shuffles them instead.
+    # With Hypothesis loaded, it shuffles them instead. A seed is not enough: on a busy machine, the counts still vary.
     with patch.multiple("trio._core._run", _r=Mock(random=lambda: 1.0), _ALLOW_DETERMINISTIC_SCHEDULING=False):
         return trio.run(_measure, folder, clock, *WORKS[name], clock=clock)
