@@ -14,6 +14,8 @@ class Outbox(models.Model):  # type: ignore[misc]
     value = models.BinaryField()
     #: How often a process has found it left behind, and has tried to send it.
     retries = models.PositiveIntegerField(default=0)
+    #: The job is in the store, and this is only a reminder to let its mark expire.
+    is_sent = models.BooleanField(default=False)
 
     class Meta:
         """The table is internal, so it needs no permissions for the admin site."""

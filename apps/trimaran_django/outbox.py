@@ -4,21 +4,19 @@ Only a row can commit together with the application's rows, so the job is first 
 
 1. adds the job together with a *mark*, unless that mark exists,
 2. deletes the row,
-3. and only then lets the mark expire. If it cannot attach a lease, it deletes the mark later.
+3. and only then lets the mark expire. If it cannot attach a lease, it leaves a *reminder*: a row that adds no job.
 
 So the mark outlasts the row, and any number of senders can repeat these steps, as long as each has seen the row recently. The
 first sender is a hook after the commit. In each started process, a thread for each database, the *sweeper*,
-sends the rows that are left behind.
+sends the rows that are left behind, and repeats the last step for the reminders.
 """
 
 from __future__ import annotations
 
 import threading
-from collections import deque
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from functools import partial
-from itertools import takewhile
 from math import inf
 from typing import Any, Final, NamedTuple
 
@@ -33,7 +31,7 @@ from trimaran_client.blocking.adapters import inner_of, portal_of
 from trimaran_client.blocking.client import BlockingClient
 from trimaran_client.blocking.queues import complete_enqueuing
 from trimaran_client.calls.outage import is_closed, is_outage
-from trimaran_client.data.requests import Delete, Key, Put, creation
+from trimaran_client.data.requests import Key, Put, creation
 from trimaran_client.process.forking import Process
 from trimaran_client.process.log_relay import LOG
 from trimaran_client.process.system import SYSTEM
@@ -49,6 +47,8 @@ _MARK_S: Final = 10 * _SEEN_S
 #: How long a request waits for the store. After an outage, requests leave their rows to the sweeper for as long again.
 _HOOK_S: Final = 3.0
 _SWEEPER_S: Final = 30.0
+#: How long a sweep spends on reminders, because new rows may be waiting for the next one.
+_REMINDERS_S: Final = 5.0
 #: The pause between two sweeps. It is random, so that processes take turns.
 SWEEP_S = (5.0, 15.0)
 #: One transaction of the store has the marks of a page, so this must stay below any `max_txn_ops`.
@@ -63,6 +63,8 @@ _MIGRATING: Final[set[str]] = set()
 #: A fork waits while a sweeper has this.
 _NO_FORK: Final = threading.RLock()
 register_at_fork(before=_NO_FORK.acquire, after_in_parent=_NO_FORK.release, after_in_child=_NO_FORK.release)
+
+_Connected = Callable[[str], AbstractContextManager[object]]
 
 
 class Row(NamedTuple):
@@ -143,7 +145,7 @@ def find(alias: str, job_id: str) -> Row | None:
     if not is_installed() or alias not in real_databases():
         return None
     with _naming_the_migration(alias):
-        return next(iter(_read(_rows(alias).filter(id=job_id))), None)
+        return next(iter(_read(_rows(alias).filter(id=job_id, is_sent=False))), None)
 
 
 def _read(rows: Any) -> list[Row]:
@@ -164,8 +166,6 @@ class Outbox:
         self._migrated: set[str] = set()
         #: For each database, the queues that had no space. Their new rows wait behind the old ones.
         self._full: dict[str, set[bytes]] = {}
-        #: For each database and queue, the marks that got no lease, and when to delete each. Only the sweeper removes any.
-        self._unleased: dict[tuple[str, bytes], deque[tuple[float, bytes]]] = {}
 
     def add(self, alias: str, row: Row) -> None:
         """Call this inside the transaction."""
@@ -214,8 +214,7 @@ class Outbox:
             seen_at = SYSTEM.boot_time()
             row = find(alias, job_id)
             if row is not None and self._add_job(self._hurried, row, seen_at):
-                self._delete(alias, [row])
-                self._expire_marks(alias, self._hurried, [row])
+                self._clean_up(alias, self._hurried, [row], nullcontext)
         except Exception as error:
             if self._is_strict:
                 raise
@@ -234,33 +233,18 @@ class Outbox:
         complete_enqueuing(store, Enqueuing(inner_of(store), QueueKeys(row.queue), row.id.encode(), row.value, once))
         return True
 
-    def _delete(self, alias: str, sent: Sequence[Row]) -> None:
-        with connections[alias].cursor() as cursor:  # the model's `delete` would load the rows for any global receiver
-            places = ", ".join(["%s"] * len(sent))
-            cursor.execute(f"DELETE FROM {_TABLE} WHERE id IN ({places})", [row.id for row in sent])  # noqa: S608
-
-    def _expire_marks(self, alias: str, store: BlockingClient, sent: Sequence[Row]) -> None:
-        def write(lease_id: int) -> None:
-            store.txn(success=[Put(row.mark, row.id.encode(), lease_id) for row in sent])
-
+    def _clean_up(self, alias: str, store: BlockingClient, sent: Sequence[Row], connected: _Connected) -> None:
+        with connected(alias):
+            _delete(alias, sent)
         try:
-            write_expiring(store, _MARK_S, write, len(sent))
+            _expire_marks(store, sent)
         except ApiError as error:
-            self._delete_marks_later(alias, sent, error)
+            with connected(alias):
+                _leave_reminders(alias, sent)
+            self.start_sweeper(alias)
             # NoSpace may be a limit of leases. The jobs have been added, so their queues must not count as full.
             if self._is_strict or not isinstance(error, NoSpace):
                 raise
-
-    def _delete_marks_later(self, alias: str, sent: Sequence[Row], cause: ApiError) -> None:
-        due_at = SYSTEM.boot_time() + _MARK_S
-        for row in sent:
-            pending = self._unleased.setdefault((alias, row.queue), deque())
-            if not pending:
-                LOG.warning(
-                    "keys under .once/ of %r got no lease, and stay if this client closes soon: %s", row.queue, cause
-                )
-            pending.append((due_at, row.mark))
-        self.start_sweeper(alias)
 
     # -- the sweepers
 
@@ -298,28 +282,12 @@ class Outbox:
             try:
                 if self._has_table(alias):
                     self._send_all(alias, problems)
+                    self._follow_reminders(alias, problems)
             finally:
                 connections[alias].close()
         except Exception as error:
             problems.add(f"the outbox of the database {alias!r} is not being sent: {error!r}")
-        for (database, queue), pending in self._unleased.copy().items():
-            try:
-                if database == alias:
-                    self._delete_due_marks(pending)
-            except Exception as error:
-                problems.add(f"old keys under .once/ of {queue!r} are not being deleted: {error!r}")
         return problems
-
-    def _delete_due_marks(self, pending: deque[tuple[float, bytes]]) -> None:
-        store = self._store.using(timeout_s=_SWEEPER_S)
-        now = SYSTEM.boot_time()
-        while pending and pending[0][0] <= now:
-            # By index, because another thread's append would break an iterator.
-            first = [pending[place] for place in range(min(len(pending), _PAGE_ROWS))]
-            page = [mark for _, mark in takewhile(lambda each: each[0] <= now, first)]
-            store.txn(success=[Delete(mark) for mark in page])
-            for _ in page:
-                pending.popleft()
 
     def _has_table(self, alias: str) -> bool:
         with _briefly_connected(alias):
@@ -350,19 +318,62 @@ class Outbox:
                         raise
                     problems.add(f"the store refuses job {row.id}, which stays in the table {_TABLE}: {error}")
             if sent:
+                self._clean_up(alias, store, sent, _briefly_connected)
+
+    def _follow_reminders(self, alias: str, problems: set[str]) -> None:
+        store = self._store.using(timeout_s=_SWEEPER_S)
+        refused: set[bytes] = set()
+        until = SYSTEM.monotonic() + _REMINDERS_S
+        while SYSTEM.monotonic() < until and (page := _next_reminders(alias, refused)):
+            queue = page[0].queue
+            try:
+                _expire_marks(store, page)
+            except ApiError as error:
+                if not (isinstance(error, NoSpace) or self._is_refusal(error)):
+                    raise
+                refused.add(queue)
+                problems.add(f"old keys under .once/ of {queue!r} are waiting for a lease: {error}")
+            else:
                 with _briefly_connected(alias):
-                    self._delete(alias, sent)
-                self._expire_marks(alias, store, sent)
+                    _delete(alias, page)
+
+
+def _expire_marks(store: BlockingClient, sent: Sequence[Row]) -> None:
+    def write(lease_id: int) -> None:
+        store.txn(success=[Put(row.mark, row.id.encode(), lease_id) for row in sent])
+
+    write_expiring(store, _MARK_S, write, len(sent))
+
+
+def _delete(alias: str, sent: Sequence[Row]) -> None:
+    with connections[alias].cursor() as cursor:  # the model's `delete` would load the rows for any global receiver
+        places = ", ".join(["%s"] * len(sent))
+        cursor.execute(f"DELETE FROM {_TABLE} WHERE id IN ({places})", [row.id for row in sent])  # noqa: S608
+
+
+def _leave_reminders(alias: str, sent: Sequence[Row]) -> None:
+    """Restoring the rows would not do: a mark may have got its lease after all, and its row could then outlast it."""
+    rows = _rows(alias)
+    reminders = [rows.model(id=row.id, queue=row.queue, value=b"", is_sent=True) for row in sent]
+    rows.bulk_create(reminders, ignore_conflicts=True)  # another sender may have been faster
+
+
+def _next_reminders(alias: str, skipped_queues: set[bytes]) -> list[Row]:
+    """A page of them, all from one queue."""
+    with _briefly_connected(alias):
+        reminders = _rows(alias).filter(is_sent=True).exclude(queue__in=skipped_queues)
+        page = _read(reminders.order_by("id")[:_PAGE_ROWS])
+    return [row for row in page if row.queue == page[0].queue]
 
 
 def _next_page(alias: str, after: str, skipped_queues: set[bytes]) -> tuple[str, list[Row]]:
     """The last ID of the page, which is empty at the end, and those of its rows that still exist."""
     with _briefly_connected(alias):
-        later = _rows(alias).filter(id__gt=after).exclude(queue__in=skipped_queues)
+        later = _rows(alias).filter(id__gt=after, is_sent=False).exclude(queue__in=skipped_queues)
         ids = list(later.order_by("id").values_list("id", flat=True)[:_PAGE_ROWS])
         if not ids:
             return "", []
-        page = _rows(alias).filter(id__in=ids).order_by("id")
+        page = _rows(alias).filter(id__in=ids, is_sent=False).order_by("id")
         page.update(retries=F("retries") + 1)  # this fails on a replica, whose rows may have been sent long ago
         return ids[-1], _read(page)
 

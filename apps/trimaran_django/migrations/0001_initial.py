@@ -15,6 +15,7 @@ class Migration(migrations.Migration):  # type: ignore[misc]
                 ("queue", models.BinaryField()),
                 ("value", models.BinaryField()),
                 ("retries", models.PositiveIntegerField(default=0)),
+                ("is_sent", models.BooleanField(default=False)),
             ],
             options={"default_permissions": ()},
         ),

@@ -5,7 +5,6 @@ import socket
 import subprocess
 import threading
 from contextlib import suppress
-from dataclasses import replace
 from pathlib import Path
 from unittest.mock import Mock, patch
 
@@ -106,12 +105,12 @@ def check_started_process_sends_a_backlog_once_beside_other_senders():
 
 
 def check_job_is_added_once_wherever_its_process_is_killed():
-    for step in ("_add_job", "_delete"):
+    for step in ("Outbox._add_job", "_delete"):
         program = f"""
 import os, of_outbox
 from django.db import transaction
 from trimaran_django import outbox
-outbox.Outbox.{step} = lambda *_: os.kill(os.getpid(), 9)
+outbox.{step} = lambda *_: os.kill(os.getpid(), 9)
 with transaction.atomic():
     of_outbox.orders.enqueue_on_commit(b"")
 """
@@ -195,41 +194,52 @@ def check_full_queue_holds_up_no_other():
     assert orders.count() == 1
 
 
-def sweep_after(delay_s):
-    now = outbox.SYSTEM.boot_time
-    with patch.object(outbox, "SYSTEM", replace(outbox.SYSTEM, boot_time=lambda: now() + delay_s)):
-        return sweep()
+def lasting_marks(queue="shop/orders"):
+    return sum(not kv.lease for kv in store.get_prefix(f"{queue}/.once/"))
 
 
-def marks():
-    return len(store.get_prefix("shop/orders/.once/"))
+def sweep_as_another_process():
+    return outbox.Outbox(project_outbox()._store, is_strict=False).sweep("default")
 
 
 @patch.object(outbox.Outbox, "start_sweeper", Mock())
 def check_refused_lease_holds_up_no_job_and_leaves_no_key():
     ids = left_behind(40)
-    with patch.object(outbox, "write_expiring", side_effect=errors.NoSpace), patch.object(outbox, "LOG") as log:
-        assert sweep() == set()
+    with patch.object(outbox, "write_expiring", side_effect=errors.NoSpace) as refuse:
+        [problem] = sweep()
         with transaction.atomic():
             ids += [orders.enqueue_on_commit(b"") for _ in range(2)]
-        assert (finish_all(), rows(), log.warning.call_count) == (ids, 0, 1)
-        assert (sweep_after(300), marks()) == (set(), 42)
-        assert (sweep_after(600), marks()) == (set(), 0)
+        assert (finish_all(), lasting_marks(), orders.cancel(ids[0])) == (ids, 42, False)
+        refuse.reset_mock()
+        assert (sweep(), refuse.call_count) == ({problem}, 1)
+    assert (sweep_as_another_process(), lasting_marks(), rows(), finish_all()) == (set(), 0, 0, [])
 
 
 @patch.object(outbox.Outbox, "start_sweeper", Mock())
 def check_outage_after_a_rows_deletion_leaves_no_key():
-    with patch.object(outbox, "write_expiring", side_effect=errors.Timeout), transaction.atomic():
-        job_id = orders.enqueue_on_commit(b"")
-    assert (finish_all(), rows(), marks()) == ([job_id], 0, 1)
-    with patch.object(outbox.BlockingClient, "txn", side_effect=errors.Timeout):
-        assert (len(sweep_after(600)), marks()) == (1, 1)
-    with patch.object(outbox, "_next_page", side_effect=DatabaseError):
-        assert (len(sweep_after(600)), marks()) == (1, 0)
+    with patch.object(outbox, "write_expiring", side_effect=errors.Timeout):
+        with transaction.atomic():
+            job_id = orders.enqueue_on_commit(b"")
+        assert (finish_all(), len(sweep()), lasting_marks()) == ([job_id], 1, 1)
+    assert (sweep_as_another_process(), lasting_marks(), rows(), finish_all()) == (set(), 0, 0, [])
 
 
 @patch.object(outbox.Outbox, "start_sweeper", Mock())
-def check_refused_deletion_of_keys_holds_up_no_other_queue():
+def check_lease_whose_response_is_lost_adds_no_second_job():
+    def lose_response(*arguments):
+        write_expiring(*arguments)
+        raise errors.Timeout
+
+    write_expiring = outbox.write_expiring
+    with patch.object(outbox, "write_expiring", lose_response), transaction.atomic():
+        job_id = orders.enqueue_on_commit(b"")
+    assert finish_all() == [job_id]
+    let_time_pass()
+    assert (sweep(), lasting_marks(), rows(), finish_all()) == (set(), 0, 0, [])
+
+
+@patch.object(outbox.Outbox, "start_sweeper", Mock())
+def check_refused_keys_hold_up_no_other_queue():
     def txn(client, *, success):
         if success[0].key.startswith(b"mail/"):
             raise errors.PermissionDenied
@@ -239,10 +249,10 @@ def check_refused_deletion_of_keys_holds_up_no_other_queue():
     with patch.object(outbox, "write_expiring", side_effect=errors.NoSpace), transaction.atomic():
         store.work_queue("mail").enqueue_on_commit(b"")
         orders.enqueue_on_commit(b"")
-    assert marks() == 1
+    assert lasting_marks() == 1
     with patch.object(outbox.BlockingClient, "txn", txn):
-        [problem] = sweep_after(600)
-    assert ("mail" in problem, marks()) == (True, 0)
+        [problem] = sweep()
+    assert ("mail" in problem, lasting_marks("mail"), lasting_marks()) == (True, 1, 0)
 
 
 def check_forked_child_inherits_no_open_sqlite_file_from_a_sweeper():
