@@ -19,11 +19,14 @@ from tests.build import REPOSITORY
 from tests.compatibility.released import (
     closed_database,
     closed_store,
+    django_project,
     indexed_store,
     killed_cluster,
+    killed_worker,
     limited_store,
     ordered_store,
     owned_store,
+    restored_store,
     samples,
     shared_store,
 )
@@ -40,7 +43,17 @@ NOT_DATA = ("server.log", "member.toml", "trimaran.run/[!t]*")
 #: The samples that the release writes by running one of our modules.
 WRITERS = {
     module.SAMPLE: module
-    for module in (shared_store, closed_store, owned_store, ordered_store, indexed_store, limited_store)
+    for module in (
+        shared_store,
+        closed_store,
+        owned_store,
+        ordered_store,
+        indexed_store,
+        limited_store,
+        killed_worker,
+        restored_store,
+        django_project,
+    )
 }
 ALL_SAMPLES = [*samples.SAMPLES, killed_cluster.SAMPLE, closed_database.SAMPLE, *WRITERS]
 

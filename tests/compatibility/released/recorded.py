@@ -19,6 +19,8 @@ _FIRST = {
     "limited": "596134e",
     "closed-postgresql": "596134e",
 }
+#: The next release will be the first with these.
+_UNRECORDED = ("worker", "restored", "django")
 #: A cluster was recorded for each cluster version, and for each release since 0.8.0.
 _WITHOUT_CLUSTER = ("e6e00c6", "150a9ec", "74990f9", "f73f774")
 
@@ -29,6 +31,8 @@ def releases_since(first):
 
 
 def releases_with(sample):
+    if sample in _UNRECORDED:
+        return []
     if sample == "cluster":
         return [release for release in RELEASES if release not in _WITHOUT_CLUSTER]
     return releases_since(_FIRST[sample]) if sample in _FIRST else list(RELEASES)
