@@ -21,7 +21,7 @@ def snapshot(*words):
 
 
 def token_and_base(directory):
-    with trimaran.open_node_blocking(data_dir=directory) as node, node.lock("lock") as held:
+    with trimaran.open_node_blocking(data_dir=directory) as node, node.lock("lock", label="worker") as held:
         return held.fencing_token, held.fencing_token - node.get(held.key).create_revision
 
 
