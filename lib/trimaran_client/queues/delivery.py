@@ -272,7 +272,8 @@ class Delivery(ClaimBlock[Job]):
             return None
         job = InnerJob(session, JobPlace(self._keys, waiting, notes, self._source.policy))
         self._job = job  # before the request, so that an interruption gives it back
-        session.lifetime.check()  # a closing client may have found nothing to give back
+        if self.session is not session:  # a closing client may have found nothing to give back
+            return None
         await job.claim(backend)
         return job
 
@@ -352,9 +353,9 @@ class Delivery(ClaimBlock[Job]):
         return free.shuffled()
 
     def _start_giving_back(self, session: InnerSession, error: BaseException) -> None:
+        self.session = None  # first, so that a thread in `_claim` either sees this, or has its job found
         job = self._job
         self._job = None
-        self.session = None
         was_refused = isinstance(error, ApiError) and error.retry_safe
         if job and job.state is State.CREATING and was_refused:  # no attempt was counted
             job.end()

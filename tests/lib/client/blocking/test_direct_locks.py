@@ -1,10 +1,12 @@
 """Locks and jobs on a spare lease, whose requests the calling thread sends."""
 
+import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from itertools import count
 
 import pytest
+import trio
 
 import trimaran
 from tests.lib.client.blocking.ends import in_thread, nothing_pending, until
@@ -12,6 +14,7 @@ from tests.lib.client.blocking.signals import Signals
 from tests.lib.client.ends import SOON_S
 from trimaran import errors, recipes
 from trimaran.client import ClientClosed
+from trimaran_client.blocking.direct_locks import EnteredClaim
 from trimaran_client.life.in_progress import in_progress
 from trimaran_client.locks import block, spare_leases
 from trimaran_client.locks.lock import LockBlock
@@ -213,3 +216,37 @@ def test_close_while_the_thread_records_its_claim_leaves_nothing(server, use, fu
         if not was_called:
             break
     assert at > 1
+
+
+def test_thread_claims_no_job_after_a_close_has_found_none_to_give_back(client, monkeypatch):
+    has_found_none, has_tried = threading.Event(), threading.Event()
+    notes, give_back, enter_here = Delivery._notes, Delivery._give_back, EnteredClaim._enter_here
+    closes, attempts = [], []
+
+    async def notes_during_a_close(*arguments):
+        closes.append(in_thread(client.close))
+        assert has_found_none.wait(SOON_S)
+        return await notes(*arguments)
+
+    async def give_back_late(delivery, session, found):
+        assert found is None
+        has_found_none.set()
+        await trio.to_thread.run_sync(has_tried.wait, SOON_S)
+        attempts.append(list(await delivery.client.get_prefix("name/attempts/")))
+        await give_back(delivery, session, found)
+
+    def enter_and_tell(*arguments):
+        try:
+            return enter_here(*arguments)
+        finally:
+            has_tried.set()
+
+    work = in_progress().all()
+    monkeypatch.setattr(Delivery, "_notes", notes_during_a_close)
+    monkeypatch.setattr(Delivery, "_give_back", give_back_late)
+    monkeypatch.setattr(EnteredClaim, "_enter_here", enter_and_tell)
+    with pytest.raises(ClientClosed), job(client):
+        pass
+    closes[0].result(SOON_S)
+    assert attempts == [[]]
+    assert in_progress().all() == work
