@@ -30,9 +30,8 @@ def run(folder, function="write"):
     )
     django.setup()
     call_command("migrate", verbosity=0)
-    sys.path.append(
-        str(Path(__file__).parent)
-    )  # a job has its task's module, which must not depend on this folder's name
+    # A job has its task's module, which must not depend on this folder's name.
+    sys.path.append(str(Path(__file__).parent))
     getattr(import_module("django_sample"), function)()
 
 

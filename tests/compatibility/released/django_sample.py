@@ -17,6 +17,7 @@ from trimaran_django import outbox, store
 
 tasks = import_module("django.tasks" if django.VERSION >= (6,) else "django_tasks")
 EXPECTED = Path("expected.json")
+MARKS = "tasks/default/default/.once/"
 RUN_AFTER = datetime(2050, 1, 1, tzinfo=UTC)
 
 
@@ -34,10 +35,14 @@ def finished(result_id):
 
 @patch("socket.gethostname", Mock(return_value="worker"))
 @patch.object(outbox.Outbox, "start_sweeper", Mock())
+@patch.object(outbox, "_HOOK_S", 60)
 def write():
     ids = {"finished": echo.enqueue("finished", fails=1).id}
+    with patch.object(outbox, "_delete", side_effect=OSError), transaction.atomic():
+        ids["undeleted"] = echo.enqueue("undeleted").id
     trimaran_django.start()
     finished(ids["finished"])
+    finished(ids["undeleted"])  # if its row became a job again, it would run twice
     trimaran_django.stop()
     trimaran_django.start(queues=[])
     ids["ready"] = echo.enqueue("ready").id
@@ -47,15 +52,21 @@ def write():
         ids["unsent"] = echo.enqueue("unsent").id
     with patch.object(outbox, "write_expiring", side_effect=NoSpace), transaction.atomic():
         ids["unleased"] = echo.enqueue("unleased").id
-    with patch.object(outbox, "_delete", side_effect=OSError), transaction.atomic():
-        ids["undeleted"] = echo.enqueue("undeleted").id
+    assert_outbox_is_as_written(ids)
+    trimaran_django.stop()
     EXPECTED.write_text(json.dumps(ids))
+
+
+def assert_outbox_is_as_written(ids):
+    rows = [(ids["undeleted"], False), (ids["unsent"], False), (ids["unleased"], True)]
+    assert sql("SELECT id, is_sent FROM trimaran_outbox ORDER BY id") == rows
+    marks = [(kv.value.decode(), kv.lease) for kv in store.get_prefix(MARKS)]
+    assert marks == [(ids["undeleted"], 0), (ids["unleased"], 0)]
 
 
 def check():
     ids = json.loads(EXPECTED.read_text())
-    rows = [(ids["unsent"], False), (ids["unleased"], True), (ids["undeleted"], False)]
-    assert sql("SELECT id, is_sent FROM trimaran_outbox ORDER BY id") == rows
+    assert_outbox_is_as_written(ids)
     result = echo.get_result(ids["finished"])
     assert (result.return_value, result.attempts) == (["finished", 1], 2)
     assert [each.exception_class for each in result.errors] == [KeyError]
@@ -67,4 +78,4 @@ def check():
         assert finished(ids[name]).return_value == [name, 1]
     later = echo.get_result(ids["later"])
     assert (later.status, later.task.run_after) == (tasks.TaskResultStatus.READY, RUN_AFTER)
-    until(lambda: [bool(kv.lease) for kv in store.get_prefix("tasks/default/default/.once/")] == [True] * 3)
+    until(lambda: [bool(kv.lease) for kv in store.get_prefix(MARKS)] == [True] * 3)

@@ -30,7 +30,8 @@ from tests.compatibility.released import (
     samples,
     shared_store,
 )
-from tests.compatibility.released.released_build import package_path, released_build
+from tests.compatibility.released.recorded import releases_with
+from tests.compatibility.released.released_build import RELEASES, package_path, released_build
 from tests.plugins.order.server import one_postgres
 from tests.plugins.tasks.backup.live import archived
 from tests.servers import running
@@ -59,7 +60,7 @@ ALL_SAMPLES = [*samples.SAMPLES, killed_cluster.SAMPLE, closed_database.SAMPLE, 
 
 
 @click.command()
-@click.argument("commit")
+@click.argument("commit", type=click.Choice(list(RELEASES)))
 @click.argument("wanted", nargs=-1, type=click.Choice(ALL_SAMPLES))
 def main(commit, wanted):
     with tempfile.TemporaryDirectory() as name:
@@ -70,7 +71,7 @@ def main(commit, wanted):
         folder.mkdir()
         if archive.exists():
             subprocess.run(["tar", "-xzf", archive, "-C", folder], check=True)
-        for sample in wanted or ALL_SAMPLES:
+        for sample in wanted or [each for each in ALL_SAMPLES if commit in releases_with(each)]:
             if not (folder / sample).exists():
                 _record(checkout, folder / sample, sample)
         options = ["--owner=0", "--group=0", "--numeric-owner", *(f"--exclude={each}" for each in NOT_DATA)]

@@ -21,7 +21,14 @@ from tests.compatibility.released import (
     samples,
     shared_store,
 )
-from tests.compatibility.released.recorded import releases_since, releases_with, unpack
+from tests.compatibility.released.recorded import (
+    THIS_BUILD,
+    releases_since,
+    releases_with,
+    unpack,
+    written_by_each_release,
+    written_sample,
+)
 from tests.plugins.order.server import one_postgres
 from tests.plugins.tasks.backup.live import archived, cli
 from tests.servers import running
@@ -30,12 +37,14 @@ from trimaran.recipes import BlockingWorkQueue, QueueEmpty
 from trimaran.state.version import VERSIONS
 from trimaran_backup.tenure import read_tenure
 from trimaran_settings.record import read_record
+from trimaran_support.belongings import Origin, read_belongings
 
 pytestmark = pytest.mark.long
 
 WITH_ARCHIVE = releases_since("8697483")
 WITH_CURRENT_CACHE = releases_since("43178cb")
 SINCE_0_9 = releases_since("596134e")
+AFTER_0_9 = [*SINCE_0_9[1:], THIS_BUILD]
 
 
 def for_each_release(*names):
@@ -222,13 +231,9 @@ def test_store_remembers_the_url_of_its_archive(folder):
     assert read_tenure(folder / "data").url.endswith("/plain/archive/")
 
 
-@pytest.mark.parametrize("release", [*releases_with(shared_store.SAMPLE), "this build"])
-def test_shared_store_keeps_its_expiring_keys_and_jobs(release, tmp_path):
-    if release != "this build":
-        unpack(release, shared_store.SAMPLE, tmp_path)
-    else:
-        shared_store.write(tmp_path / shared_store.SAMPLE)
-    with trimaran.open_store_blocking(tmp_path / shared_store.SAMPLE) as store:
+@written_by_each_release(shared_store)
+def test_shared_store_keeps_its_expiring_keys_and_jobs(writer, release, tmp_path):
+    with trimaran.open_store_blocking(written_sample(writer, release, tmp_path)) as store:
         until(lambda: store.get("expired") is None)
         for key, value in {"kept": b"v", "counted": b"7"}.items():
             kv = store.get(key)
@@ -241,14 +246,11 @@ def test_shared_store_keeps_its_expiring_keys_and_jobs(release, tmp_path):
         assert b"later" in [kv.value for kv in store.get_prefix("mail")]
 
 
-@pytest.mark.parametrize("release", [*releases_with(owned_store.SAMPLE), "this build"])
-def test_store_keeps_its_id_its_protections_and_its_claim(release, tmp_path):
-    folder = tmp_path / owned_store.SAMPLE
-    if release != "this build":
-        unpack(release, owned_store.SAMPLE, tmp_path)
-    else:
-        owned_store.write(tmp_path / "elsewhere")
-        shutil.copytree(tmp_path / "elsewhere", folder, ignore=shutil.ignore_patterns("trimaran.run"))
+@written_by_each_release(owned_store)
+def test_store_keeps_its_id_its_protections_and_its_claim(writer, release, tmp_path):
+    folder = written_sample(writer, release, tmp_path)
+    belongings = read_belongings(folder / "data")
+    assert (belongings.origin, len(belongings.inodes)) == (Origin.ORIGINAL, int(release in AFTER_0_9))
     recorded = (folder / "data/format").read_text()
     with pytest.raises(trimaran.ConfigError, match="has had admission=limits, backup_url"):
         trimaran.open_store_blocking(folder / "data")
@@ -258,14 +260,9 @@ def test_store_keeps_its_id_its_protections_and_its_claim(release, tmp_path):
             assert store.increment("starts") == starts
 
 
-@pytest.mark.parametrize("release", [*releases_with(ordered_store.SAMPLE), "this build"])
-def test_state_of_an_ordered_backend_opens_intact(release, tmp_path):
-    folder = tmp_path / ordered_store.SAMPLE
-    if release != "this build":
-        unpack(release, ordered_store.SAMPLE, tmp_path)
-    else:
-        ordered_store.write(folder)
-    with ordered_store.opened(folder) as node:
+@written_by_each_release(ordered_store)
+def test_state_of_an_ordered_backend_opens_intact(writer, release, tmp_path):
+    with ordered_store.opened(written_sample(writer, release, tmp_path)) as node:
         assert (node.get("k", revision=2).value, node.get("k").value) == (b"old", b"new")
         assert node.leases() == (node.get("k").lease,)
         assert node.auth.role_list() == (ordered_store.LONG_NAME,)
@@ -282,11 +279,13 @@ def test_store_with_a_saved_index_opens_with_its_history(folder):
         assert node.get("deleted") is None
 
 
-@for_each_release(limited_store.SAMPLE)
-def test_store_keeps_its_quota_and_its_history(folder):
+@written_by_each_release(limited_store)
+def test_store_keeps_its_quota_and_its_history(writer, release, tmp_path):
+    folder = written_sample(writer, release, tmp_path)
     with trimaran.open_node_blocking(data_dir=folder) as node:
         assert node.maintenance.status().db_size_quota_bytes == limited_store.LIMITS["quota_backend_bytes"]
-    assert read_record(folder).limits.retention >= 3600  # its length was not recorded
+    retention = read_record(folder).limits.retention
+    assert retention == 3600 if release in AFTER_0_9 else retention >= 3600  # 0.9 did not record its length
     with trimaran.open_node_blocking(data_dir=folder, **limited_store.LIMITS) as node:
         assert node.get("k").value == b"v"
 

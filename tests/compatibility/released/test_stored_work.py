@@ -1,38 +1,21 @@
 """What a release has stored for jobs, tasks and fencing tokens keeps its meaning."""
 
 import json
-import subprocess
-import sys
 
 import pytest
 
 import trimaran
-from tests.build import REPOSITORY
 from tests.compatibility.released import django_project, killed_worker, restored_store
-from tests.compatibility.released.recorded import releases_with, unpack
-from tests.servers import child_environment
+from tests.compatibility.released.recorded import run, written_by_each_release, written_sample
 from trimaran_client.queues.job_keys import Failure
 from trimaran_support.belongings import Origin, read_belongings
 
 pytestmark = pytest.mark.long
 
 
-def run(writer, *arguments):
-    command = [sys.executable, "-m", writer.__name__, *arguments]
-    subprocess.run(command, cwd=REPOSITORY, env=child_environment(), check=True)
-
-
-def written_by_each_release(writer):
-    releases = [*releases_with(writer.SAMPLE), "this build"]
-    return pytest.mark.parametrize(("writer", "release"), [(writer, each) for each in releases], ids=releases)
-
-
 @pytest.fixture
 def folder(writer, release, tmp_path):
-    if release != "this build":
-        return unpack(release, writer.SAMPLE, tmp_path)
-    run(writer, tmp_path / writer.SAMPLE)
-    return tmp_path / writer.SAMPLE
+    return written_sample(writer, release, tmp_path)
 
 
 @pytest.fixture
