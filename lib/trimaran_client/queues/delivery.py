@@ -261,7 +261,7 @@ class Delivery(ClaimBlock[Job]):
     # -- claiming it
 
     async def _claim(self, session: InnerSession, backend: Backend, free: Choice) -> InnerJob | None:
-        """Claim the first job. None if that needs a lease with another TTL. It is then `_chosen` for the next session."""
+        """Claim the first job. None if the client closes, or if it needs another TTL and is `_chosen` for the next session."""
         self._choice = free
         waiting = free.jobs[0]
         notes = await self._notes(backend, waiting)

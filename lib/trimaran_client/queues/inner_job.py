@@ -74,6 +74,7 @@ class InnerJob(InnerClaim):
         #: The server refuses to move it, for example because that request is too large.
         self._is_stuck = False
         self._has_timed_out = False
+        self._needs_preparing = False
 
     @property
     def is_settled(self) -> bool:
@@ -109,9 +110,10 @@ class InnerJob(InnerClaim):
         self.value = kv.value
         self.attempt = self._stored.attempt
         self.token_base = result.token_base
-        self.created(result.revision)
         was_abandoned = before.mod_revision > kv.mod_revision
-        if self.attempt <= self._policy.attempts_max and not was_abandoned:
+        self._needs_preparing = was_abandoned or self.attempt > self._policy.attempts_max
+        self.created(result.revision)
+        if not self._needs_preparing:
             self.move_to(State.HELD)
 
     def _claiming(self, *ops: Op) -> Txn:
@@ -129,7 +131,7 @@ class InnerJob(InnerClaim):
             return
         for kv in cast(RangePage, result.results[0]).kvs:
             undo = [uncounting(kv)]
-            was_abandoned = self.state is State.WAITING
+            was_abandoned = self._needs_preparing and self.state is State.WAITING  # every claim passes that state
             if attempts_of(kv) > 1 and not was_abandoned:  # the counter stays, and must not look like an abandonment
                 undo.append(touching(self._place))
             # Only if the claim's own transaction has written the counter last.

@@ -15,10 +15,13 @@ from tests.lib.client.ends import SOON_S
 from trimaran import errors, recipes
 from trimaran.client import ClientClosed
 from trimaran_client.blocking.direct_locks import EnteredClaim
+from trimaran_client.life.holders import Holders
 from trimaran_client.life.in_progress import in_progress
 from trimaran_client.locks import block, spare_leases
+from trimaran_client.locks.inner_session import InnerSession
 from trimaran_client.locks.lock import LockBlock
 from trimaran_client.queues.delivery import Delivery
+from trimaran_client.queues.inner_job import InnerJob
 
 pytestmark = pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
 TTL_S = 600
@@ -218,6 +221,16 @@ def test_close_while_the_thread_records_its_claim_leaves_nothing(server, use, fu
     assert at > 1
 
 
+def telling(function, has_ended):
+    def call(*arguments):
+        try:
+            return function(*arguments)
+        finally:
+            has_ended.set()
+
+    return call
+
+
 def test_thread_claims_no_job_after_a_close_has_found_none_to_give_back(client, monkeypatch):
     has_found_none, has_tried = threading.Event(), threading.Event()
     notes, give_back, enter_here = Delivery._notes, Delivery._give_back, EnteredClaim._enter_here
@@ -235,18 +248,59 @@ def test_thread_claims_no_job_after_a_close_has_found_none_to_give_back(client, 
         attempts.append(list(await delivery.client.get_prefix("name/attempts/")))
         await give_back(delivery, session, found)
 
-    def enter_and_tell(*arguments):
-        try:
-            return enter_here(*arguments)
-        finally:
-            has_tried.set()
-
     work = in_progress().all()
     monkeypatch.setattr(Delivery, "_notes", notes_during_a_close)
     monkeypatch.setattr(Delivery, "_give_back", give_back_late)
-    monkeypatch.setattr(EnteredClaim, "_enter_here", enter_and_tell)
+    monkeypatch.setattr(EnteredClaim, "_enter_here", telling(enter_here, has_tried))
     with pytest.raises(ClientClosed), job(client):
         pass
     closes[0].result(SOON_S)
     assert attempts == [[]]
     assert in_progress().all() == work
+
+
+def test_close_does_not_wait_for_a_holder_that_is_recorded_after_its_session_has_closed(client, monkeypatch, caplog):
+    has_closed, has_tried = threading.Event(), threading.Event()
+    add, close, enter_here = Holders.add_for_this_thread, InnerSession.close, EnteredClaim._enter_here
+    closes = []
+
+    def add_during_a_close(*arguments):
+        closes.append(in_thread(client.close))
+        assert has_closed.wait(SOON_S)
+        add(*arguments)
+
+    async def close_and_pause(*arguments):
+        try:
+            await close(*arguments)
+        finally:
+            has_closed.set()
+            assert has_tried.wait(SOON_S)
+
+    monkeypatch.setattr(Holders, "add_for_this_thread", add_during_a_close)
+    monkeypatch.setattr(InnerSession, "close", close_and_pause)
+    monkeypatch.setattr(EnteredClaim, "_enter_here", telling(enter_here, has_tried))
+    with pytest.raises(ClientClosed), lock(client):
+        pass
+    closes[0].result(SOON_S)
+    assert "still in use" not in caplog.text
+
+
+def test_job_that_is_given_back_just_after_its_claim_does_not_look_abandoned(client, monkeypatch, caplog):
+    created = InnerJob.created
+
+    def created_and_interrupted(*arguments):
+        created(*arguments)
+        raise KeyboardInterrupt
+
+    queue = client.work_queue("name", ttl_s=TTL_S)
+    queue.enqueue(b"")
+    with queue.take(timeout_s=SOON_S) as first:
+        first.release()
+    spare_lease(client)
+    with monkeypatch.context() as patches:
+        patches.setattr(InnerJob, "created", created_and_interrupted)
+        with pytest.raises(KeyboardInterrupt), queue.take(timeout_s=SOON_S):
+            pass
+    with queue.take(timeout_s=SOON_S) as second:
+        assert second.attempt == 2
+    assert "abandoned" not in caplog.text
