@@ -71,6 +71,8 @@ class EnteredClaim(EnteredBlock[C]):
         """The block's value, if one attempt on a spare lease gets the claim."""
         portal = self._portal
         block = self._block
+        if portal.is_closing:  # its task might never start, and then nobody would revoke a borrowed lease
+            return None
         life = lives_of(block.client.backend).at(portal.thread_id)
         session = block.borrow_lease(life)
         if session is None or portal.is_closing:

@@ -137,10 +137,12 @@ class Life:
 
     async def _wait_for_jobs(self, began: float) -> None:
         """Give the open blocks of `take` the same time as the workers."""
+        jobs = self._open_jobs()
         with anyio.CancelScope(shield=True):
-            while any(anyio.current_time() < began + job.limit_s for job in self._open_jobs()):  # noqa: ASYNC110
+            while any(anyio.current_time() < began + job.limit_s for job in jobs):
                 await anyio.sleep(POLL_S)
-        for job in self._open_jobs():
+                jobs = self._open_jobs()
+        for job in jobs:  # not read again: a thread may just be recording one that it will give back
             LOG.warning("%s has not finished in time (stop_timeout_s), and will be delivered again", job.what)
 
     async def _end_workers(self) -> None:

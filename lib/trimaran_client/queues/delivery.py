@@ -326,7 +326,9 @@ class Delivery(ClaimBlock[Job]):
             elif job.state is State.HELD:
                 if self._before_start:
                     await self._before_start()
-                self._life.check_not_closing(cast(Doer, self._doer))  # the drain may be over
+                # The drain may be over. A blocking client then cancels this task, and does not count as closing meanwhile.
+                await anyio.lowlevel.checkpoint_if_cancelled()
+                self._life.check_not_closing(cast(Doer, self._doer))
                 return job
             elif job.state is State.WAITING:  # an earlier delivery has abandoned it
                 if await job.prepare():

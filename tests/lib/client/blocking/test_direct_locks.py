@@ -4,6 +4,7 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from itertools import count
+from math import inf
 
 import pytest
 import trio
@@ -15,6 +16,7 @@ from tests.lib.client.ends import SOON_S
 from trimaran import errors, recipes
 from trimaran.client import ClientClosed
 from trimaran_client.blocking.direct_locks import EnteredClaim
+from trimaran_client.life.closing import Life
 from trimaran_client.life.holders import Holders
 from trimaran_client.life.in_progress import in_progress
 from trimaran_client.locks import block, spare_leases
@@ -304,3 +306,51 @@ def test_job_that_is_given_back_just_after_its_claim_does_not_look_abandoned(cli
     with queue.take(timeout_s=SOON_S) as second:
         assert second.attempt == 2
     assert "abandoned" not in caplog.text
+
+
+def test_job_is_not_delivered_if_its_claim_arrives_as_the_wait_for_jobs_ends(server, monkeypatch):
+    claim = InnerJob.claim
+    closes = []
+
+    async def claim_until_cancelled(*arguments):
+        await claim(*arguments)
+        closes.append(in_thread(client.close))
+        while trio.current_effective_deadline() > -inf:
+            await trio.lowlevel.cancel_shielded_checkpoint()
+
+    monkeypatch.setattr(InnerJob, "claim", claim_until_cancelled)
+    with trimaran.connect_blocking(server.client_urls) as client:
+        with pytest.raises(ClientClosed), job(client):
+            pytest.fail("no close waits for this job any more")
+        closes[0].result(SOON_S)
+    assert_nothing_is_left(server, has_run=False)
+
+
+def test_thread_borrows_no_lease_from_a_client_that_is_closing(server, monkeypatch):
+    has_ended_calls, has_tried = threading.Event(), threading.Event()
+    drain, close = Life.drain, Life.close
+
+    async def drain_and_leave_a_lease(life):  # as the last job may
+        await drain(life)
+        if not has_ended_calls.is_set():
+            life.holders.is_closed = False
+            async with client._inner.lock("spare", ttl_s=TTL_S):
+                pass
+
+    async def close_late(life, **options):
+        if life is own:
+            has_ended_calls.set()
+            assert has_tried.wait(SOON_S)
+        await close(life, **options)
+
+    monkeypatch.setattr(EnteredClaim, "_enter_here", telling(EnteredClaim._enter_here, has_tried))
+    with trimaran.connect_blocking(server.client_urls) as client, monkeypatch.context() as patches:
+        own = client._inner.backend.lives.at(client._portal.thread_id)
+        patches.setattr(Life, "drain", drain_and_leave_a_lease)
+        patches.setattr(Life, "close", close_late)
+        closing = in_thread(client.close)
+        assert has_ended_calls.wait(SOON_S)
+        with pytest.raises(ClientClosed), lock(client):
+            pass
+        closing.result(SOON_S)
+    assert not server.leases()
