@@ -193,8 +193,9 @@ class Life:
         return self._closes > 0
 
     def check_not_closing(self, doer: Doer) -> None:
-        """Raises ClientClosed if the client is closing, unless `doer` is in a job, which may need to take another."""
-        if self.is_closing and not _is_working(doer):
+        """Raises ClientClosed if the client is closing. While it waits for jobs, a `doer` that is in one may take another."""
+        has_stopped_waiting = self.holders.is_closed  # the next stage has begun
+        if has_stopped_waiting or (self.is_closing and not _is_working(doer)):
             raise ClientClosed
 
     def may_take(self, doer: Doer) -> bool:

@@ -326,9 +326,7 @@ class Delivery(ClaimBlock[Job]):
             elif job.state is State.HELD:
                 if self._before_start:
                     await self._before_start()
-                # The drain may be over. A blocking client then cancels this task, and does not count as closing meanwhile.
-                await anyio.lowlevel.checkpoint_if_cancelled()
-                self._life.check_not_closing(cast(Doer, self._doer))
+                self._life.check_not_closing(cast(Doer, self._doer))  # the drain may be over
                 return job
             elif job.state is State.WAITING:  # an earlier delivery has abandoned it
                 if await job.prepare():

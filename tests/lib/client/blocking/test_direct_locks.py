@@ -2,7 +2,7 @@
 
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from itertools import count
 from math import inf
 
@@ -315,7 +315,9 @@ def test_job_is_not_delivered_if_its_claim_arrives_as_the_wait_for_jobs_ends(ser
     async def claim_until_cancelled(*arguments):
         await claim(*arguments)
         closes.append(in_thread(client.close))
+        ends_at = trio.current_time() + SOON_S
         while trio.current_effective_deadline() > -inf:
+            assert trio.current_time() < ends_at
             await trio.lowlevel.cancel_shielded_checkpoint()
 
     monkeypatch.setattr(InnerJob, "claim", claim_until_cancelled)
@@ -354,3 +356,43 @@ def test_thread_borrows_no_lease_from_a_client_that_is_closing(server, monkeypat
             pass
         closing.result(SOON_S)
     assert not server.leases()
+
+
+@pytest.mark.parametrize("doing", ["its claim", "another client's job"])
+def test_no_job_is_delivered_while_a_close_waits_only_for_locks(server, monkeypatch, doing):
+    is_held, has_tried = threading.Event(), threading.Event()
+    claim, closes = InnerJob.claim, []
+
+    def hold():
+        with client.lock("other", ttl_s=TTL_S + 1):
+            is_held.set()
+            assert has_tried.wait(SOON_S)
+
+    def begin_close():
+        closes.append(in_thread(client.close))
+        until(lambda: client._inner.backend.lives.at(client._portal.thread_id).holders.is_closed)
+
+    async def claim_until_the_close(*arguments):
+        await claim(*arguments)
+        begin_close()
+
+    monkeypatch.setattr("trimaran_client.life.closing.DRAIN_S", SOON_S)
+    with trimaran.connect_blocking(server.client_urls) as client, ExitStack() as outer:
+        holder = in_thread(hold)
+        assert is_held.wait(SOON_S)
+        spare_lease(client)
+        delivery = job(client)
+        if doing == "its claim":
+            monkeypatch.setattr(InnerJob, "claim", claim_until_the_close)
+        else:
+            server.work_queue("outer").enqueue(b"")
+            outer.enter_context(server.work_queue("outer").take())
+            begin_close()
+        try:
+            with pytest.raises(ClientClosed), delivery:
+                pass
+        finally:
+            has_tried.set()
+        holder.result(SOON_S)
+        closes[0].result(SOON_S)
+    assert_nothing_is_left(server, has_run=False)
