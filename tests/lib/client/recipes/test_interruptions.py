@@ -197,6 +197,12 @@ async def test_clean_up_calls_are_sent_although_their_task_is_cancelled(end):
         assert not await client.get_prefix("")
 
 
+async def until_cleaned_up(backend):
+    """Unlike a close of its life, this leaves the client able to take jobs."""
+    while tasks := list(life_of(backend).tasks):
+        await tasks[0].ended.wait()
+
+
 class Gated(View):
     """The next write for which `matches` is true waits at `gate`, before or after it is applied."""
 
@@ -279,7 +285,7 @@ async def test_cancelled_take_does_not_count_as_an_attempt(end, earlier):
             backend.close_gate(lambda op: isinstance(op, trimaran.Txn) and op.compare, is_after=True)
             await backend.cancel_at_gate(queue.take().__aenter__)
             backend.gate.set()
-            await life_of(backend).close()
+            await until_cleaned_up(backend)
         async with queue.take(timeout_s=0) as job:
             assert job.attempt == earlier + 1
 
@@ -316,7 +322,7 @@ async def test_claim_that_is_applied_while_its_take_is_undone_counts_no_attempt(
         await (queue := client.work_queue("q", attempts_max=1)).enqueue(b"")
         (backend := Overtaken(client.backend)).close_gate(lambda op: op.compare)
         await backend.cancel_at_gate(Client(backend).work_queue("q").take().__aenter__)
-        await life_of(backend).close()
+        await until_cleaned_up(backend)
         async with queue.take(timeout_s=0) as job:
             assert job.attempt == 1
 
