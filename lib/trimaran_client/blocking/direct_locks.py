@@ -71,7 +71,8 @@ class EnteredClaim(EnteredBlock[C]):
         """The block's value, if one attempt on a spare lease gets the claim."""
         portal = self._portal
         block = self._block
-        if portal.is_closing:  # its task might never start, and then nobody would revoke a borrowed lease
+        # The block's task revokes a borrowed lease, and a closing client may no longer start that task.
+        if portal.is_closing:
             return None
         life = lives_of(block.client.backend).at(portal.thread_id)
         session = block.borrow_lease(life)

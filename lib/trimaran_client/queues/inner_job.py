@@ -131,7 +131,8 @@ class InnerJob(InnerClaim):
             return
         for kv in cast(RangePage, result.results[0]).kvs:
             undo = [uncounting(kv)]
-            was_abandoned = self._needs_preparing and self.state is State.WAITING  # every claim passes that state
+            # WAITING alone proves nothing: `claim` passes through it on the way to HELD.
+            was_abandoned = self._needs_preparing and self.state is State.WAITING
             if attempts_of(kv) > 1 and not was_abandoned:  # the counter stays, and must not look like an abandonment
                 undo.append(touching(self._place))
             # Only if the claim's own transaction has written the counter last.
