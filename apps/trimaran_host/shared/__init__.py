@@ -76,6 +76,8 @@ the terms.
   `Attachment.apply_pending` (`attachment.py`) launches a successor.
 - If a successor takes over: `succeed` (`trimaran_host/succession.py`) checks its settings first.
   `Participant._take_over` (`participant.py`) then replaces `host.lock`, which makes the old host stop.
+- If the host's uploads fail when a program closes the store: `Attachment.rescue_backup` (`attachment.py`) first waits
+  for a successor with the program's variables.
 - If the data directory is deleted or moved while the store is open: `Attachment._check_store` (`attachment.py`) returns
   an error, so that no empty store is created in its place.
 - If the file system has no reliable locks: `RunDirectory.create` (`run_directory.py`) refuses it by its mount options,

@@ -23,15 +23,16 @@ from trimaran.failures import StartupError
 from trimaran.file_status import exists, seems
 from trimaran.hooks.storage import StorageError
 from trimaran_client.life.holders import Holders
+from trimaran_client.life.in_progress import in_progress
 from trimaran_client.life.tasks import Tasks
 from trimaran_client.process.file_locks import is_locked
 from trimaran_client.process.log_relay import LOG
 from trimaran_client.process.system import SYSTEM
 from trimaran_client.remote.endpoint import ServerEndpoint, parse_endpoint
 from trimaran_client.remote.visits import Visits
-from trimaran_host.shared.decision import Facts, OwnState, Role, Step, StoreState
+from trimaran_host.shared.decision import Facts, OwnState, Role, Step, StoreState, awaits_successor
 from trimaran_host.shared.differences import conflict, log_standing, unprotected
-from trimaran_host.shared.launch import launch, leave
+from trimaran_host.shared.launch import EXIT_S, launch, leave
 from trimaran_host.shared.notices import NoticeReader
 from trimaran_host.shared.participant import POLL_S, Participant
 from trimaran_host.shared.plan import DefaultTimeout, Plan
@@ -46,6 +47,8 @@ _LAUNCHES_MAX: Final = 3
 _PENDING_POLL_S: Final = 1.0
 #: The first and the longest pause after a successor has left the old host in place.
 _SUCCESSOR_RETRY_S: Final = (15.0, 600.0)
+#: How long a close waits for a successor that may be able to reach the backup.
+_RESCUE_S: Final = 10.0
 
 
 class Attachment(Participant):
@@ -192,6 +195,33 @@ class Attachment(Participant):
                 LOG.error("the pending change to %s cannot take effect: %s", self.run.data_dir, error)
                 await anyio.sleep(self._backoff.next_wait())
 
+    async def rescue_backup(self) -> None:
+        """Before leaving, replace a host whose uploads fail, if `apply_pending` has not finished doing so.
+
+        Otherwise the writes of a program that closes soon after it has opened would be missing from the backup.
+        """
+        try:
+            with anyio.move_on_after(_RESCUE_S, shield=True):
+                while self._may_rescue():
+                    in_progress().delay_exit(_RESCUE_S + EXIT_S)
+                    if self.turn(Role.CONNECTED_PROGRAM) is Step.SUCCEED:
+                        await self._replace_host()
+                    elif not awaits_successor(self.facts, self.me):
+                        return
+                    await anyio.sleep(POLL_S)
+        except (OSError, StartupError) as error:
+            LOG.error("the host of %s cannot be replaced, although its backup fails: %s", self.run.data_dir, error)
+
+    def _may_rescue(self) -> bool:
+        """Whether a host with other variables has failed to upload, and either still runs or is being replaced."""
+        if BACKUP not in self.terms.protections():
+            return False
+        failed = self.run.failed_environments()
+        if not failed or self._environment in failed:
+            return False
+        facts = self.run.observe()
+        return facts.needs_rescue_by(self.terms) or facts.store is StoreState.STARTING
+
     def keep_locks(self, holders: Holders) -> None:
         """Have the host end the locks that outlast the close once their blocks or this process have ended, but no sooner."""
         for lease_id in holders.kept_leases:
@@ -231,9 +261,9 @@ class Attachment(Participant):
             self._successor_error = error
         else:
             self._successor_error = None
-        finally:
-            if not self._is_satisfied():
-                self._successor_at = SYSTEM.monotonic() + self._backoff.next_wait()
+        # Not after a cancellation, which may have killed the successor: `rescue_backup` must be able to launch another.
+        if not self._is_satisfied():
+            self._successor_at = SYSTEM.monotonic() + self._backoff.next_wait()
 
     def _is_satisfied(self) -> bool:
         facts = self.facts

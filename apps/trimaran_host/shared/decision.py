@@ -237,6 +237,11 @@ def _successor(facts: Facts, me: OwnState) -> Step:
     return Step.SUCCEED if store is StoreState.VACANT or _is_due(facts, me) else Step.EXIT
 
 
+def awaits_successor(facts: Facts, me: OwnState) -> bool:
+    """Whether a connected program can expect a new host: one is due, is checking its settings, or is starting."""
+    return facts.has_next or facts.store is StoreState.STARTING or decide(facts, me) is Step.SUCCEED
+
+
 def terms_on_joining(facts: Facts, own: Terms, last_seen: Terms | None) -> Terms | None:
     """The terms that a joining program writes, if any. Pending terms stay pending, until a successor has checked them."""
     is_free = facts.terms is None or (not (facts.clients or facts.has_host) and own.may_replace(facts.terms))

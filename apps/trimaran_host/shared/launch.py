@@ -106,7 +106,9 @@ def _reap_later(group: int) -> None:
             while True:
                 os.waitpid(-group, 0)
 
-    with suppress(ChildProcessError):  # the usual case: another process has inherited it
+    # ChildProcessError is the usual case: another process has inherited the host. Python 3.12 and later raise
+    # RuntimeError for a thread that starts while the program exits, when the host need not be collected.
+    with suppress(ChildProcessError, RuntimeError):
         os.waitpid(-group, os.WNOHANG)
         threading.Thread(target=reap, name="trimaran-reaper", daemon=True).start()
 

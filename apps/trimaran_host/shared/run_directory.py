@@ -181,11 +181,15 @@ class RunDirectory:
             has_data=is_used(self.data_dir),
             is_taken=is_exclusive and not facts.has_host and is_locked(self.data_dir / LOCK),
             failure=self.read_failure(),
-            failed_environments=frozenset(_lines(self.backup_failures) if self.has_failing_backup() else ()),
+            failed_environments=self.failed_environments() if self.has_failing_backup() else frozenset(),
         )
 
     def has_failing_backup(self) -> bool:
         return is_locked(self.backup_failures)
+
+    def failed_environments(self) -> frozenset[str]:
+        """The environments whose hosts have failed since the last good upload, even if that host has exited."""
+        return frozenset(_lines(self.backup_failures))
 
     def _accepts(self) -> bool:
         try:

@@ -147,6 +147,12 @@ class _SharedStore(connect):
             await super().__aexit__()
         finally:
             if not self._reopening.owner.is_ancestor:
-                self._attachment.keep_locks(self._caller.lives.here().holders)
-                await self._attachment.leave()
-                self._attachment.notices.log_new()
+                await self._detach()
+
+    async def _detach(self) -> None:
+        try:
+            await self._attachment.rescue_backup()
+        finally:
+            self._attachment.keep_locks(self._caller.lives.here().holders)
+            await self._attachment.leave()
+            self._attachment.notices.log_new()

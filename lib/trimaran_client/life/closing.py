@@ -194,7 +194,7 @@ class Life:
 
     def check_not_closing(self, doer: Doer) -> None:
         """Raises ClientClosed if the client is closing. While it waits for jobs, a `doer` that is in one may take another."""
-        has_stopped_waiting = self.holders.is_closed  # `drain` sets this straight after `_wait_for_jobs`
+        has_stopped_waiting = self.holders.is_closed  # `Life.drain` sets this straight after `_wait_for_jobs`
         if has_stopped_waiting or (self.is_closing and not _is_working(doer)):
             raise ClientClosed
 
