@@ -261,7 +261,7 @@ class Attachment(Participant):
             self._successor_error = error
         else:
             self._successor_error = None
-        # Not after a cancellation, which may have killed the successor: `rescue_backup` must be able to launch another.
+        # A cancellation skips this pause: an early one kills the successor, and `rescue_backup` then launches another.
         if not self._is_satisfied():
             self._successor_at = SYSTEM.monotonic() + self._backoff.next_wait()
 

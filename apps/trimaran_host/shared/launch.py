@@ -54,7 +54,8 @@ HOSTED: Final[set[Path]] = set()
 async def launch(plan: Plan, run: RunDirectory, lock: LockFile, **role: Any) -> bool:
     """Wait until a new host is ready or has exited. False if it has died. Raises its StartupError, or OSError.
 
-    `role` has further arguments of its `main`. Closes `lock`. If this is cancelled, the host continues for the other clients.
+    `role` has further arguments of its `main`. Closes `lock`. If this is cancelled after the host has forked from its
+    starter, the host continues for the other clients.
     """
     with launched(plan, run, lock, **role) as channel:
         report = await _read_report(channel)
@@ -107,7 +108,7 @@ def _reap_later(group: int) -> None:
                 os.waitpid(-group, 0)
 
     # ChildProcessError is the usual case: another process has inherited the host. Python 3.12 and later raise
-    # RuntimeError for a thread that starts while the program exits, when the host need not be collected.
+    # RuntimeError for a thread that starts while the program exits. The host need not be collected then.
     with suppress(ChildProcessError, RuntimeError):
         os.waitpid(-group, os.WNOHANG)
         threading.Thread(target=reap, name="trimaran-reaper", daemon=True).start()

@@ -65,7 +65,7 @@ class InProgress:
 
     def delay_exit(self, limit_s: float) -> None:
         """Record that a store needs up to this long to close. If the program exits meanwhile, it waits for that."""
-        self._delayed_until = SYSTEM.monotonic() + limit_s
+        self._delayed_until = max(self._delayed_until, SYSTEM.monotonic() + limit_s)
 
     @property
     def delay_s(self) -> float:

@@ -150,7 +150,9 @@ class _CloseAtExit:
                         limit_s = max((work.limit_s for work in in_progress().all()), default=0)
                         runner.close()
                         wait_any((runner.closed,), _EXIT_S + max(limit_s - in_progress().waited_s, 0))
-                        wait_any((runner.closed,), in_progress().delay_s)
+                        # The close may extend the delay while this waits.
+                        while not runner.closed.is_done and (delay_s := in_progress().delay_s):
+                            wait_any((runner.closed,), delay_s)
 
 
 atexit.register(_CloseAtExit())

@@ -13,6 +13,7 @@ from trimaran import open_node_blocking, open_store_blocking
 from trimaran.member.base.config import AutoCompactionMode
 from trimaran_backup.errors import ArchiveError
 from trimaran_backup.places import check_writable
+from trimaran_client.life.in_progress import InProgress
 from trimaran_host.backup_failures import BackupFailures
 from trimaran_host.shared import attachment
 from trimaran_host.shared.decision import Facts, OwnState, Role, Step, decide
@@ -144,6 +145,13 @@ def test_close_stops_waiting_for_a_successor_that_hangs(tmp_path, script, monkey
     with until(lambda: run.try_lock(run.next_lock)):
         open_store_blocking(tmp_path / "data", backup_url=URL, quota_backend_bytes=10**9).close()
     assert len(run.observe().clients) == 1
+
+
+def test_short_delay_of_the_exit_keeps_a_longer_one():
+    progress = InProgress()
+    progress.delay_exit(10**6)
+    progress.delay_exit(1)
+    assert progress.delay_s > 1
 
 
 def test_each_environment_gets_one_host_until_an_upload_succeeds(tmp_path):
