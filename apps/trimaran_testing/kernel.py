@@ -28,7 +28,7 @@ import trio
 
 from trimaran.api import errors
 from trimaran.disk.listing import matching
-from trimaran.failures import StartupError
+from trimaran.failures import StartupError, failures_of
 from trimaran.file_status import is_file
 from trimaran.hooks.loader import Plugins
 from trimaran.hooks.storage import StoragePlugin
@@ -339,8 +339,10 @@ class KernelContract:
 
         try:
             trio.run(main)
-        except* StartupError as group:
-            fail(f"the member did not start: {group.exceptions!r}")
+        except ExceptionGroup as group:
+            if group.subgroup(StartupError) is None:
+                raise
+            fail(f"the member did not start: {failures_of(group)!r}")
 
     def _expect_sound(self, path: Path) -> None:
         config = resolve(self.settings(path)).config

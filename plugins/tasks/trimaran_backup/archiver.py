@@ -93,9 +93,14 @@ class Archiver:
                 nursery.start_soon(keeper.beat, run)
                 nursery.start_soon(keeper.watch, run)
                 nursery.start_soon(keep_cleaners_out, run)
-        except* ApiError as failed:
+        except BaseExceptionGroup as group:
+            failed, others = group.split(ApiError)
+            if failed is None:
+                raise
             self._memory.failures += 1
             is_denied = failed.subgroup(PermissionDenied) is not None
+            if others is not None:
+                raise
             raise failures_of(failed)[0] from None
         finally:
             self._run = None

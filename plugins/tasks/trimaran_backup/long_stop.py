@@ -57,7 +57,7 @@ class LongStop:
                     nursery.start_soon(self._extend, limit, has_begun, event, beats)
                 yield has_begun.set
                 nursery.cancel_scope.cancel()
-        except* Exception as failed:
+        except ExceptionGroup as failed:
             raise failures_of(failed)[0] from None
         if limit.deadline > usual:
             limit.deadline = trio.current_time() + self._usual_s

@@ -18,6 +18,7 @@ from tests.servers import child_environment
 from trimaran import open_store_blocking
 from trimaran.runtime.base.host import TrioHost
 from trimaran_backup import archiver, launcher, ownership, reviews
+from trimaran_backup.errors import ArchiveError
 
 pytestmark = pytest.mark.usefixtures("quick_archive")
 
@@ -75,6 +76,15 @@ def test_wait_has_a_limit_and_a_server_needs_backup_restore(monkeypatch, caplog,
     monkeypatch.setattr(launcher, "LONG_STOP_S", 4.0)
     run("job", backup_restore=restores, **settings)
     assert f"it took more than {limit}" in logged(caplog, "backup_not_flushed")[-1]
+
+
+def test_first_snapshot_that_fails_during_the_stop_is_reported(monkeypatch, caplog):
+    async def refuse(*_):
+        raise ArchiveError("the archive is full")
+
+    monkeypatch.setattr(reviews, "save_snapshot", refuse)
+    run("job", backup_restore=False)
+    assert "the archive is full" in logged(caplog, "backup_not_flushed")[-1]
 
 
 @pytest.mark.parametrize(("settings", "count"), [({}, 2), (LISTENING, 1)], ids=["program", "server"])
