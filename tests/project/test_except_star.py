@@ -1,4 +1,4 @@
-"""The source raises nothing in `except*`: Python before 3.11.4, as in Debian 12, would wrap that error in a group."""
+"""The source has no `raise` in `except*`: Python before 3.11.4, as in Debian 12, would wrap that error in a group."""
 
 import ast
 
@@ -14,7 +14,7 @@ def test_raise_in_such_a_handler_is_found():
     assert raising_lines("try:\n    raise OSError\nexcept* OSError:\n    raise KeyError") == [4]
 
 
-def test_source_raises_nothing_in_such_a_handler():
+def test_source_has_no_raise_in_such_a_handler():
     files = [*source_files("*.py")]
     found = [f"{path.relative_to(REPOSITORY)}:{line}" for path in files for line in raising_lines(path.read_text())]
     assert files

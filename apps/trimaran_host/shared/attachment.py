@@ -261,7 +261,7 @@ class Attachment(Participant):
             self._successor_error = error
         else:
             self._successor_error = None
-        # A cancellation skips this pause: an early one kills the successor, and `rescue_backup` then launches another.
+        # A cancelled launch sets no pause. It may have killed the successor, so `rescue_backup` must launch another.
         if not self._is_satisfied():
             self._successor_at = SYSTEM.monotonic() + self._backoff.next_wait()
 
