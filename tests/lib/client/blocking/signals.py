@@ -19,10 +19,14 @@ class Signals:
             return None
         if self.only_in and frame.f_code is not self.only_in.__code__:
             return None
+        frame.f_trace = self._step  # without it, Python 3.14 ignores the next line
         frame.f_trace_opcodes = True
         return self._step
 
-    def _step(self, frame, event, _argument):
+    def _step(self, frame, event, argument):
+        if event == "exception" and argument[0] is GeneratorExit and frame.f_code.co_name == "<genexpr>":
+            frame.f_trace = None  # Python runs no handler while it discards a generator expression
+            return None
         opcode = frame.f_code.co_code[frame.f_lasti]
         # Once a call returns to the program, an interruption is one of the program itself.
         is_back = frame.f_back.f_code.co_filename in (__file__, self.program) and opcode in _RETURNS
