@@ -119,6 +119,11 @@ each_body = pytest.mark.parametrize(
 )
 
 
+def require_working_timeout(start):
+    if start is not nothing and sys.version_info < (3, 11, 3):
+        pytest.skip("this asyncio.timeout raises CancelledError in a task that has been cancelled before")
+
+
 async def holder(loss, start, body, done):
     async def hold():
         with loss.cancelling():
@@ -134,6 +139,8 @@ async def holder(loss, start, body, done):
 @each_body
 @in_asyncio
 async def test_clean_up_completes_and_the_loss_is_raised(start, body):
+    if body is in_timeout_handler:
+        require_working_timeout(start)
     task = await holder(loss := Loss(LockLost), start, body, done := [])
     count = task.cancelling()
     loss.report("lost")
@@ -170,6 +177,7 @@ async def test_loss_during_the_clean_up_of_a_timeout(start, is_nested, is_cancel
                 await wait_then_clean_up([])
         await asyncio.Event().wait()
 
+    require_working_timeout(start)
     monkeypatch.undo()
     task = await holder(loss := Loss(LockLost), start, body, timeouts := [])
     timeouts[0].reschedule(0)
