@@ -143,6 +143,8 @@ def make_context(protocol: int, names: Sequence[str], files: Sequence[FilePath |
     """
     context = ssl.SSLContext(protocol)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
+    # Early releases of Python 3.11 set this option of OpenSSL 3, which reports a truncated stream as closed by the peer.
+    context.options &= ~int(getattr(ssl, "OP_IGNORE_UNEXPECTED_EOF", 0))
     cert_file, key_file, ca_file = files
     if cert_file and key_file:
         load_certificate(context, names, cert_file, key_file)
