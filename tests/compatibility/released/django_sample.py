@@ -60,8 +60,8 @@ def write():
 def assert_outbox_is_as_written(ids):
     rows = [(ids["undeleted"], False), (ids["unsent"], False), (ids["unleased"], True)]
     assert sql("SELECT id, is_sent FROM trimaran_outbox ORDER BY id") == rows
-    marks = {kv.value.decode(): kv.lease for kv in store.get_prefix(MARKS)}  # the keys are hashes, in no fixed order
-    assert marks == {ids["undeleted"]: 0, ids["unleased"]: 0}
+    marks = [(kv.value.decode(), kv.lease) for kv in store.get_prefix(MARKS)]
+    assert sorted(marks) == [(ids["undeleted"], 0), (ids["unleased"], 0)]  # their keys are hashes, in no fixed order
 
 
 def check():
