@@ -82,12 +82,14 @@ def test_service_runs_is_restored_and_grows_into_members_in_its_workers(folder):
 @pytest.mark.long
 def test_rolling_deployment_on_s3_under_load_loses_no_order(folder, tmp_path):
     def order():
-        for number in count():
-            if done.is_set():
-                return
-            with suppress(httpx.TransportError, RuntimeError):  # its server has just stopped, or its client was closed
-                if routes[-1].post(f"/orders/{number}").status_code == 202:
-                    accepted.append(str(number))
+        # It has its own client, because one that another thread closes during a request may leak a socket.
+        with httpx.Client(timeout=routes[0].timeout, trust_env=False) as client:
+            for number in count():
+                if done.is_set():
+                    return
+                with suppress(httpx.TransportError):  # its server has just stopped
+                    if client.post(routes[-1].base_url.join(f"/orders/{number}")).status_code == 202:
+                        accepted.append(str(number))
 
     def more_orders():
         before = len(accepted)
