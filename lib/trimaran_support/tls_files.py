@@ -34,7 +34,7 @@ class TlsPipe:
             be in the output.
     """
 
-    __slots__ = ("_incoming", "_object", "_outgoing", "closed", "failure", "ready")
+    __slots__ = ("_has_ended", "_incoming", "_object", "_outgoing", "closed", "failure", "ready")
 
     def __init__(self, context: ssl.SSLContext, server_name: str | None = None) -> None:
         """With a server name it is the client's side, and verifies that name."""
@@ -43,6 +43,7 @@ class TlsPipe:
         self._object = context.wrap_bio(
             self._incoming, self._outgoing, server_side=server_name is None, server_hostname=server_name
         )
+        self._has_ended = False
         self.ready = False
         self.closed = False
         self.failure: ssl.SSLError | None = None
@@ -52,7 +53,8 @@ class TlsPipe:
         if data:
             self._incoming.write(data)
         else:
-            self._incoming.write_eof()
+            # OpenSSL is not told, because early releases of Python 3.11 make it report any end as a TLS close.
+            self._has_ended = True
 
     def shake_hands(self) -> None:
         """Continue the handshake; sets `ready` when it is complete."""
@@ -60,7 +62,8 @@ class TlsPipe:
             self._object.do_handshake()
             self.ready = True
         except ssl.SSLWantReadError:
-            pass  # waiting for the peer
+            if self._has_ended:
+                self.failure = _truncation()
         except ssl.SSLError as error:
             self.failure = error
 
@@ -69,7 +72,7 @@ class TlsPipe:
         pieces: list[bytes] = []
         incoming = self._incoming
         # OpenSSL does not read ahead, and each call returns a whole record. Without input, it would only raise.
-        while (incoming.pending or incoming.eof) and not self.closed and self.failure is None:
+        while incoming.pending and not self.closed and self.failure is None:
             try:
                 piece = self._object.read(RECORD_BYTES_MAX)
             except ssl.SSLWantReadError:
@@ -83,6 +86,8 @@ class TlsPipe:
                 pieces.append(piece)
             else:
                 self.closed = True
+        if self._has_ended and not self.closed and self.failure is None:
+            self.failure = _truncation()
         return b"".join(pieces)
 
     def send(self, data: bytes | bytearray | memoryview) -> bytes:
@@ -121,6 +126,12 @@ class TlsPipe:
         return self._object.selected_alpn_protocol()
 
 
+def _truncation() -> ssl.SSLEOFError:
+    error = ssl.SSLEOFError(ssl.SSL_ERROR_EOF, "the connection ended without a TLS close")
+    error.reason = "UNEXPECTED_EOF_WHILE_READING"  # OpenSSL's name for it
+    return error
+
+
 class TlsFileError(ValueError):
     """A file that TLS cannot use. The message names its setting, its path, and the problem."""
 
@@ -143,8 +154,6 @@ def make_context(protocol: int, names: Sequence[str], files: Sequence[FilePath |
     """
     context = ssl.SSLContext(protocol)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
-    # Early releases of Python 3.11 set this option of OpenSSL 3, which reports a truncated stream as closed by the peer.
-    context.options &= ~int(getattr(ssl, "OP_IGNORE_UNEXPECTED_EOF", 0))
     cert_file, key_file, ca_file = files
     if cert_file and key_file:
         load_certificate(context, names, cert_file, key_file)

@@ -153,8 +153,7 @@ def _describe_error(error: ssl.SSLError, certificates: Certificates, host: str) 
     for end, words in _ALERTS.items():
         if reason.endswith(end):
             return words
-    # Early releases of Python 3.11 report the end of the stream as a plain SSLError.
-    if isinstance(error, ssl.SSLEOFError) or reason == "UNEXPECTED_EOF_WHILE_READING":
+    if isinstance(error, ssl.SSLEOFError):
         return "it closed the connection during the TLS handshake; its log may say why"
     return f"the TLS handshake failed: {reason or error}"
 

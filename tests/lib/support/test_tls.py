@@ -7,16 +7,14 @@ import ssl
 import pytest
 import trustme
 
-from trimaran_support.tls_files import TlsPipe, make_context
+from trimaran_support.tls_files import TlsPipe
 
 AUTHORITY = trustme.CA()
 
 
 def connected() -> tuple[TlsPipe, TlsPipe]:
     """The client's and the server's side, after the handshake."""
-    names, no_files = ("cert_file", "key_file", "ca_file"), (None, None, None)
-    ours = make_context(ssl.PROTOCOL_TLS_CLIENT, names, no_files)
-    theirs = make_context(ssl.PROTOCOL_TLS_SERVER, names, no_files)
+    ours, theirs = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     AUTHORITY.configure_trust(ours)
     AUTHORITY.issue_cert("server.example").configure_cert(theirs)
     client, server = TlsPipe(ours, "server.example"), TlsPipe(theirs)
